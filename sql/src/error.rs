@@ -392,6 +392,7 @@ impl From<cairn_txn::TxnError> for SqlError {
             E::SnapshotTooOld { .. } => SqlError::new(SqlState::SNAPSHOT_TOO_OLD, message),
             E::TooLarge(_) => SqlError::new(SqlState::PROGRAM_LIMIT, message),
             E::ReadOnly => SqlError::new(SqlState::READ_ONLY_TRANSACTION, message),
+            E::Unsupported(_) => SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message),
             // Nothing was read yet: with a plan from the present catalog the statement may go well.
             E::Stale => {
                 let mut e = SqlError::new(SqlState::SERIALIZATION_FAILURE, message);

@@ -4,7 +4,6 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use cairn_kv::Timestamp;
-use cairn_raft::store::FIRST_RANGE;
 
 use crate::leaseholder::propose::no_timestamp;
 use crate::leaseholder::tenure::after;
@@ -22,7 +21,7 @@ pub const FOLLOWER_READ_LAG: Duration = Duration::from_millis(4_800);
 /// replicas. It ends with the tenure.
 pub async fn keep_closing(leaseholder: Weak<Leaseholder>, lag: u64) {
     while let Some(leaseholder) = after(CLOSE_EVERY, &leaseholder).await {
-        let descriptor = leaseholder.store.descriptor(FIRST_RANGE);
+        let descriptor = leaseholder.store.descriptor(leaseholder.captain);
         if descriptor.is_some_and(|descriptor| descriptor.replicas.len() > 1)
             && let Err(error) = close(&leaseholder, lag).await
         {
@@ -39,10 +38,10 @@ async fn close(leaseholder: &Leaseholder, lag: u64) -> Result<(), TxnError> {
         return Ok(());
     }
     stop_commits_until(leaseholder, upto).await?;
-    if !leaseholder.store.serves(FIRST_RANGE, lease, upto) {
+    if !leaseholder.store.serves(leaseholder.captain, lease, upto) {
         return Err(TxnError::Unavailable("the lease has ended".into()));
     }
-    leaseholder.store.close_past(FIRST_RANGE, upto).await.map_err(no_timestamp)
+    leaseholder.store.close_past(leaseholder.captain, upto).await.map_err(no_timestamp)
 }
 
 /// Nothing commits at or below `ts` from now on, and what was about to is applied. It counts as a read of every

@@ -1,19 +1,21 @@
 //! A node's database handle: begins transactions.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::Load;
 use cairn_kv::seam::BoxFuture;
-use cairn_raft::Store;
 use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::{RangeId, Store};
 use parking_lot::RwLock;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::gateway::remote::{Hints, RemoteLeaseholder, RemoteSession};
+use crate::crews::{Crew, parts_of};
+use crate::gateway::remote::{Hints, RemoteLeaseholder, RemoteSession, refusal};
 use crate::gateway::turns::Turns;
 use crate::leaseholder::commit::changed_leaseholder;
 use crate::leaseholder::lock_table::LockEntry;
@@ -24,7 +26,7 @@ use crate::leaseholder::{Leaseholder, tenure};
 use crate::wire::calls::Calls;
 use crate::wire::convert::malformed;
 use crate::wire::{
-    Answer, Body, CollectGarbage, Draw, Gateway, NodeId, Outcome, Remote, Request, Span, SplitAt,
+    Answer, Body, Clear, CollectGarbage, Draw, Gateway, NodeId, Outcome, Remote, Request, Span, SplitAt,
     WIRE_VERSION,
 };
 use crate::{CancelToken, Txn, TxnError, TxnOptions};
@@ -112,6 +114,12 @@ pub struct Faults {
     pub read_behind: bool,
     /// A SQL transaction that is run again after a conflict does not look whether it answers as before.
     pub blind_replay: bool,
+    /// A snapshot that was drawn at one crew's leaseholder is read at any other, whatever its clock shows.
+    pub one_clock: bool,
+    /// Of a commit over several crews, whoever has lost its coordinator takes it for aborted, without having asked.
+    pub abort_unasked: bool,
+    /// The same for committed.
+    pub commit_unasked: bool,
 }
 
 impl Default for DbConfig {
@@ -143,10 +151,13 @@ pub struct Db {
     store: Arc<Store>,
     /// This node.
     pub(crate) node: NodeId,
-    target: RwLock<Target>,
+    /// The crew of the first range: mostly there is no other one.
+    pub(crate) first: Arc<Crew>,
+    /// The others, by their captains.
+    pub(crate) others: RwLock<BTreeMap<RangeId, Arc<Crew>>>,
+    /// There are some. Set before a leaseholder without all keys is asked for anything.
+    pub(crate) is_apart: AtomicBool,
     resumed: AtomicU64,
-    /// The way to leaseholders elsewhere.
-    pub(crate) link: Arc<RemoteLeaseholder>,
     pub(crate) turns: Arc<Turns>,
     /// Answers questions of other nodes.
     answers: OnceLock<Answers>,
@@ -155,7 +166,7 @@ pub struct Db {
 /// What answers a question of another node, at once.
 pub type Answers = Box<dyn Fn(Bytes) -> Bytes + Send + Sync>;
 
-/// Where the leaseholder is.
+/// Where a crew's leaseholder is.
 #[derive(Clone)]
 pub(crate) enum Target {
     /// On this node: a function call.
@@ -180,9 +191,9 @@ impl Db {
         let db = Db::over(store, remote, node, Hints::OfStore, config).await?;
         calls.serve(Arc::downgrade(&db));
         if let Some(lease) = db.store.lease(FIRST_RANGE).filter(|_| db.store.is_alone()) {
-            tenure::begin(&db, lease).await?;
+            tenure::begin(&db, &db.first, lease).await?;
         }
-        env.runtime.spawn("tenures", Box::pin(tenure::follow(Arc::downgrade(&db), changes)));
+        env.runtime.spawn("crews", Box::pin(tenure::follow_all(Arc::downgrade(&db), changes)));
         Ok(db)
     }
 
@@ -206,9 +217,17 @@ impl Db {
         config: DbConfig,
     ) -> Result<Arc<Db>, TxnError> {
         let link = RemoteLeaseholder::new(Arc::clone(&store), remote, node, hints).await?;
-        let target = RwLock::new(Target::Remote(Arc::clone(&link)));
-        let (resumed, turns, answers) = (AtomicU64::new(0), Arc::default(), OnceLock::new());
-        Ok(Arc::new(Db { config, store, node, target, resumed, link, turns, answers }))
+        Ok(Arc::new(Db {
+            config,
+            store,
+            node,
+            first: Crew::new(link),
+            others: RwLock::default(),
+            is_apart: AtomicBool::new(false),
+            resumed: AtomicU64::new(0),
+            turns: Arc::default(),
+            answers: OnceLock::new(),
+        }))
     }
 
     /// Mistakes that a test has planted.
@@ -218,7 +237,10 @@ impl Db {
 
     /// The nodes that may have the lease: all live ones but this one.
     pub fn set_contacts(&self, nodes: Vec<NodeId>) {
-        self.link.set_contacts(nodes);
+        for crew in self.others.read().values() {
+            crew.link.set_contacts(nodes.clone());
+        }
+        self.first.link.set_contacts(nodes);
     }
 
     /// Says what answers questions of other nodes ([`Db::ask_others`]).
@@ -229,9 +251,10 @@ impl Db {
     /// Asks all other nodes something that the layer above understands. One that does not answer soon is left out.
     pub async fn ask_others(&self, question: Bytes) -> Vec<Bytes> {
         let (sender, mut answers) = mpsc::unbounded_channel();
-        let others = self.link.contacts().into_iter().filter(|node| !self.store.is_silent(*node));
+        let link = &self.first.link;
+        let others = link.contacts().into_iter().filter(|node| !self.store.is_silent(*node));
         for node in others {
-            let (link, sender, question) = (Arc::clone(&self.link), sender.clone(), question.clone());
+            let (link, sender, question) = (Arc::clone(link), sender.clone(), question.clone());
             let ask = async move {
                 if let Some(answer) = link.question(node, question).await {
                     // Nobody may wait any more.
@@ -248,50 +271,55 @@ impl Db {
         all
     }
 
-    /// Whether this node serves under the lease.
+    /// Whether this node serves under the first range's lease.
     pub fn has_lease(&self) -> bool {
-        matches!(&*self.target.read(), Target::Local(leaseholder) if !leaseholder.is_over())
+        self.first
+            .with_target(|target| matches!(target, Target::Local(leaseholder) if !leaseholder.is_over()))
     }
 
-    /// Where requests go now.
+    /// Whether this node serves all keys.
+    pub fn serves_all(&self) -> bool {
+        self.has_lease() && !self.is_apart()
+    }
+
+    /// Whether this node serves a key.
+    pub fn serves(&self, key: &[u8]) -> bool {
+        let leaseholder = self.crew(self.captain_of(key)).leaseholder();
+        leaseholder.is_some_and(|leaseholder| !leaseholder.is_over())
+    }
+
+    /// Where requests to the first crew go now.
     #[inline]
     pub(crate) fn target(&self) -> Target {
-        self.target.read().clone()
-    }
-
-    /// Requests go to `target` from now on.
-    pub(crate) fn turn_to(&self, target: Target) {
-        *self.target.write() = target;
-    }
-
-    /// The tenure of `leaseholder` is over: requests go elsewhere.
-    pub(crate) fn turn_away(&self, leaseholder: &Leaseholder) {
-        self.turn_to(Target::Remote(Arc::clone(&self.link)));
-        leaseholder.end();
+        self.first.target()
     }
 
     /// Carries out an encoded request of another node and returns the encoded answer. The caller
     /// drives it to its end, whether or not somebody still waits for the answer.
     pub async fn serve(&self, request: Bytes) -> Bytes {
         let request = Request::decode(request).ok();
-        if let Some(Request { gateway, body: Some(Body::Tell(tell)), .. }) = &request {
-            return self.link.tell(gateway.node, tell.lease, self.config.faults.resume_unsure);
-        }
         if let Some(Request { body: Some(Body::Question(question)), .. }) = &request {
             let outcome = self.answers.get().map(|answers| Outcome::Answered(answers(question.clone())));
             return Answer { version: WIRE_VERSION, outcome, ..Answer::default() }.encode_to_vec().into();
         }
-        match self.target() {
+        let named = request.as_ref().map_or(FIRST_RANGE, |request| request.range);
+        let Some(crew) = self.named_crew(named) else {
+            return refusal(&self.store, None);
+        };
+        if let Some(Request { gateway, body: Some(Body::Tell(tell)), .. }) = &request {
+            return crew.link.tell(gateway.node, tell.lease, self.config.faults.resume_unsure);
+        }
+        match crew.target() {
             Target::Local(leaseholder) => leaseholder.serve(request).await,
             Target::Remote(link) => link.refuse(),
         }
     }
 
-    /// The sessions of all gateways for `leaseholder` to go on with, save those of nodes that are dead.
-    pub(crate) async fn gather(&self, leaseholder: &Leaseholder) -> Vec<ToldSession> {
+    /// The sessions of all gateways for a crew's `leaseholder` to go on with, save those of nodes that are dead.
+    pub(crate) async fn gather(&self, crew: &Crew, leaseholder: &Leaseholder) -> Vec<ToldSession> {
         let is_asked = |node: &NodeId| !self.store.is_silent(*node) || self.config.faults.resume_unsure;
-        let others = self.link.contacts().into_iter().filter(is_asked);
-        leaseholder.gather(&self.link, others.chain([self.node]).collect()).await
+        let others = crew.link.contacts().into_iter().filter(is_asked);
+        leaseholder.gather(&crew.link, others.chain([self.node]).collect()).await
     }
 
     /// So many transactions go on here.
@@ -306,14 +334,14 @@ impl Db {
 
     /// The gateway of `node` still waits for an answer.
     pub(crate) fn heard(&self, node: NodeId) {
-        if let Target::Local(leaseholder) = self.target() {
+        for leaseholder in self.leaseholders() {
             leaseholder.gateways.heard(node, self.store.env().clock.monotonic_nanos());
         }
     }
 
     /// Another node is dead, or has closed its gateway: its transactions are ended here.
     pub fn gateway_gone(&self, gateway: Gateway) {
-        if let Target::Local(leaseholder) = self.target() {
+        for leaseholder in self.leaseholders() {
             leaseholder.gateway_gone(gateway);
         }
     }
@@ -352,7 +380,20 @@ impl Db {
         at: Option<Timestamp>,
     ) -> Result<(), TxnError> {
         let load = Load { ts: 0, entries };
-        match self.target() {
+        let mut target = self.target();
+        if self.is_apart() {
+            let mut captains = BTreeSet::new();
+            load.for_each(|key, _| {
+                captains.insert(self.captain_of(key));
+                Ok(())
+            })?;
+            target = match captains.first() {
+                Some(captain) if captains.len() == 1 => self.crew(*captain).target(),
+                // As any other transaction.
+                _ => Target::Remote(Arc::clone(&self.first.link)),
+            };
+        }
+        match target {
             Target::Local(leaseholder) => leaseholder.load(load, others, at).await,
             Target::Remote(_) if at.is_some() => Err(changed_leaseholder()),
             Target::Remote(_) => {
@@ -374,10 +415,10 @@ impl Db {
     /// What other gateways have committed into the watched span, as far as this one has heard. It has heard of all
     /// that lies below a snapshot it has drawn.
     pub fn watch(&self) -> Watch {
-        match &*self.target.read() {
+        self.first.with_target(|target| match target {
             Target::Local(leaseholder) => leaseholder.watched.watch(self.node),
             Target::Remote(link) => link.watch(),
-        }
+        })
     }
 
     /// What other gateways have committed into the watched span by now; what is in flight is waited for.
@@ -389,7 +430,8 @@ impl Db {
                 outcome => return outcome,
             }
         }
-        Ok(self.link.look(None, Body::AskWatch(Draw {}), None, &CancelToken::default()).await?.watch)
+        let link = &self.first.link;
+        Ok(link.look(None, Body::AskWatch(Draw {}), None, &CancelToken::default()).await?.watch)
     }
 
     /// What was committed into the followed span, once it is not what is `known`; under a new lease at once. It can be read
@@ -403,7 +445,8 @@ impl Db {
                 Err(error) => return Err(error),
             }
         }
-        let reply = self.link.look(None, Body::Follow(known.into()), None, &CancelToken::default()).await?;
+        let link = &self.first.link;
+        let reply = link.look(None, Body::Follow(known.into()), None, &CancelToken::default()).await?;
         match reply.outcome {
             Outcome::Followed(count) => Ok(Watch { lease: reply.lease, count }),
             _ => Err(malformed()),
@@ -417,15 +460,33 @@ impl Db {
         spans: &[(Bytes, Bytes)],
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        match &self.target() {
-            Target::Local(leaseholder) => crate::garbage::collect(leaseholder, spans, cancel).await,
-            Target::Remote(_) if cancel.is_canceled() => Err(TxnError::Canceled),
-            Target::Remote(link) => {
-                let spans = spans.iter().map(|(start, end)| Span { start: start.clone(), end: end.clone() });
-                let body = Body::CollectGarbage(CollectGarbage { spans: spans.collect() });
-                RemoteSession::new(Arc::clone(link), 0, None).last_step(body, cancel).await.map(|_| ())
+        for (captain, spans) in self.by_crew(spans)? {
+            match &self.crew(captain).target() {
+                Target::Local(leaseholder) => crate::garbage::collect(leaseholder, &spans, cancel).await?,
+                Target::Remote(_) if cancel.is_canceled() => return Err(TxnError::Canceled),
+                Target::Remote(link) => {
+                    let spans = spans.into_iter().map(|(start, end)| Span { start, end });
+                    let body = Body::CollectGarbage(CollectGarbage { spans: spans.collect() });
+                    RemoteSession::new(Arc::clone(link), 0, None).last_step(body, cancel).await?;
+                }
             }
         }
+        Ok(())
+    }
+
+    /// Spans by the captains of the crews that have them.
+    fn by_crew(&self, spans: &[(Bytes, Bytes)]) -> Result<BTreeMap<RangeId, Vec<(Bytes, Bytes)>>, TxnError> {
+        if !self.is_apart() {
+            return Ok(BTreeMap::from([(FIRST_RANGE, spans.to_vec())]));
+        }
+        let mut by_crew: BTreeMap<RangeId, Vec<(Bytes, Bytes)>> = BTreeMap::new();
+        for (start, end) in spans {
+            let unknown = || TxnError::Unavailable("not all ranges are known here".into());
+            for (captain, start, end) in parts_of(&self.store.ranges(), start, end).ok_or_else(unknown)? {
+                by_crew.entry(captain).or_default().push((start, end));
+            }
+        }
+        Ok(by_crew)
     }
 
     /// [`Db::collect_garbage`] of everything.
@@ -435,7 +496,7 @@ impl Db {
 
     /// Has a range begin with the key `at`.
     pub async fn split(&self, at: &Bytes) -> Result<(), TxnError> {
-        match &self.target() {
+        match &self.crew(self.captain_of(at)).target() {
             Target::Local(leaseholder) => leaseholder.split(at).await,
             Target::Remote(link) => {
                 let body = Body::Split(SplitAt { key: at.clone() });
@@ -444,20 +505,36 @@ impl Db {
         }
     }
 
+    /// Has a range begin with the key `at` that is led by itself from now on, as what will be split from it. For the node that
+    /// leads the key now. Nothing but tests makes such ranges yet.
+    pub async fn split_apart(&self, at: &Bytes) -> Result<(), TxnError> {
+        let spans = [&self.config.watched, &self.config.followed];
+        if spans.into_iter().flatten().any(|(_, end)| end.is_empty() || at < end) {
+            return Err(TxnError::Unsupported("splitting the catalog".into()));
+        }
+        match self.crew(self.captain_of(at)).target() {
+            Target::Local(leaseholder) => leaseholder.split_apart(at).await,
+            Target::Remote(_) => Err(changed_leaseholder()),
+        }
+    }
+
     /// Removes everything in some spans, in all its versions, at once and for good. Each belonged to
     /// something that a transaction gave up at or below [`Db::gc_threshold`], so no read can want it,
     /// and nothing will be written there again.
     pub async fn clear_spans(&self, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
-        match &self.target() {
-            Target::Local(leaseholder) => crate::garbage::clear(leaseholder, spans).await,
-            Target::Remote(link) => {
-                for (start, end) in spans {
-                    let body = Body::ClearSpan(Span { start: start.clone(), end: end.clone() });
-                    link.look(None, body, None, &CancelToken::default()).await?;
+        let given_up = self.gc_threshold();
+        for (captain, spans) in self.by_crew(spans)? {
+            match &self.crew(captain).target() {
+                Target::Local(leaseholder) => crate::garbage::clear(leaseholder, &spans, given_up).await?,
+                Target::Remote(link) => {
+                    for (start, end) in spans {
+                        let body = Body::Clear(Clear { span: Span { start, end }, given_up: given_up.0 });
+                        link.look(None, body, None, &CancelToken::default()).await?;
+                    }
                 }
-                Ok(())
             }
         }
+        Ok(())
     }
 
     /// Reads below it fail, as far as this node knows; zero while nothing was collected.
@@ -470,40 +547,48 @@ impl Db {
 
     /// Reads of the past that this node has served from its own replica, without having the lease.
     pub fn follower_reads(&self) -> u64 {
-        self.link.follower_reads()
+        self.crews().iter().map(|crew| crew.link.follower_reads()).sum()
     }
 
     /// All locks in memory, held or waited for, wherever the leaseholder is.
     pub async fn all_locks(&self, cancel: &CancelToken) -> Result<Vec<LockEntry>, TxnError> {
-        if let Target::Local(leaseholder) = self.target() {
-            return Ok(leaseholder.locks.list());
+        let mut all = Vec::new();
+        for crew in self.crews() {
+            let mut locks = match crew.target() {
+                Target::Local(leaseholder) => leaseholder.locks.list(),
+                Target::Remote(link) => {
+                    match link.look(None, Body::AskLocks(Draw {}), None, cancel).await?.outcome {
+                        Outcome::Locks(locks) => locks.into(),
+                        _ => return Err(malformed()),
+                    }
+                }
+            };
+            all.append(&mut locks);
         }
-        match self.link.look(None, Body::AskLocks(Draw {}), None, cancel).await?.outcome {
-            Outcome::Locks(locks) => Ok(locks.into()),
-            _ => Err(malformed()),
+        if self.is_apart() {
+            all.sort_by(|a: &LockEntry, b| a.key.cmp(&b.key));
         }
+        Ok(all)
     }
 
     /// Whether somebody has locked an object against all others, so that a read must not go without a lock. Only this
     /// node's leaseholder knows.
     #[inline]
     pub fn has_closed(&self) -> bool {
-        matches!(&*self.target.read(), Target::Local(leaseholder) if leaseholder.locks.has_closed())
+        self.first.with_target(
+            |target| matches!(target, Target::Local(leaseholder) if leaseholder.locks.has_closed()),
+        )
     }
 
     /// The locks in this node's memory, held or waited for: those of all nodes' transactions while it has the lease.
     pub fn locks(&self) -> Vec<LockEntry> {
-        match &self.target() {
-            Target::Local(leaseholder) => leaseholder.locks.list(),
-            Target::Remote(_) => Vec::new(),
-        }
+        self.leaseholders().iter().flat_map(|leaseholder| leaseholder.locks.list()).collect()
     }
 
-    /// Holders and queues of this node's lock table, a line per key: for tests and debugging.
+    /// Holders and queues of this node's lock table, a line per key, and commits over several crews that are under way: for tests and
+    /// debugging.
     pub fn describe_locks(&self) -> String {
-        match &self.target() {
-            Target::Local(leaseholder) => leaseholder.locks.describe(),
-            Target::Remote(_) => String::new(),
-        }
+        let describe = |one: &Arc<Leaseholder>| one.locks.describe() + &one.prepared.describe();
+        self.leaseholders().iter().map(describe).collect()
     }
 }

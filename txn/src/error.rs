@@ -59,6 +59,9 @@ pub enum TxnError {
     /// The watch that a plan was made under ([`crate::Txn::expect`]) has changed: the plan has to be made again.
     #[error("the catalog has changed")]
     Stale,
+    /// Not there yet (0A000).
+    #[error("{0} is not supported")]
+    Unsupported(String),
     /// Storage failed or is corrupt (58030, XX001).
     #[error(transparent)]
     Storage(cairn_kv::Error),

@@ -16,7 +16,6 @@ use cairn_kv::seam;
 use cairn_kv::thresholds::{self, Thresholds};
 use cairn_kv::version::{self, physical_end};
 use cairn_raft::command::RangeDescriptor;
-use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::join_all;
 
 use crate::closed::stop_commits_until;
@@ -92,7 +91,8 @@ async fn raise(
     leaseholder.raise_gc_threshold(gc);
     stop_commits_until(leaseholder, gc.max(wanted.tombstone)).await?;
     let (lease, wanted) = (leaseholder.lease()?, Thresholds { gc, ..wanted });
-    let mut ranges = leaseholder.store.collectable(FIRST_RANGE, lease, wanted).await.map_err(no_timestamp)?;
+    let mut ranges =
+        leaseholder.store.collectable(leaseholder.captain, lease, wanted).await.map_err(no_timestamp)?;
     ranges.retain(|range| has_some_of(range, spans));
     raise_ranges(leaseholder, wanted, &ranges).await?;
     Ok(wanted)
@@ -203,9 +203,19 @@ fn has_dead_data(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Res
     Ok(dead > 0 && dead * 20 >= keys || table_bytes > live_bytes + WORTH_COMPACTING)
 }
 
-/// Removes everything in some spans for good: see [`ClearSpan`]. The caller knows that they were given up at or below the threshold of
-/// garbage collection.
-pub async fn clear(leaseholder: &Arc<Leaseholder>, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
+/// Removes everything in some spans for good: see [`ClearSpan`]. They were `given_up` at or below this timestamp, which the threshold of
+/// garbage collection has passed where that is known.
+pub async fn clear(
+    leaseholder: &Arc<Leaseholder>,
+    spans: &[(Bytes, Bytes)],
+    given_up: Timestamp,
+) -> Result<(), TxnError> {
+    // Another crew's may have passed it while somebody reads here.
+    let kept = leaseholder.live.raise_gc_threshold(given_up);
+    if kept < given_up {
+        return Err(TxnError::Unavailable("somebody still reads what is to be removed".into()));
+    }
+    leaseholder.raise_gc_threshold(kept);
     // Commits that are still moving what they wrote there to where it will be cleared end first.
     let now = leaseholder.store.now().await.map_err(no_timestamp)?;
     let (never, engine, mut clears) = (CancelToken::default(), leaseholder.engine(), Vec::new());

@@ -5,9 +5,11 @@
 //! SQL works with, its write buffer, refresh, commit and recovery. It knows nothing of SQL.
 //!
 //! Reading order: [`txn`] (the life of a transaction), [`leaseholder::latch`] (why no read is missed),
-//! [`leaseholder::commit`], then [`gateway::intents`] (large transactions) and [`garbage`].
+//! [`leaseholder::commit`], then [`gateway::intents`] (large transactions) and [`garbage`]. Where ranges are led apart: [`crews`],
+//! [`gateway::sides`], and commits over several crews, [`leaseholder::prepared`].
 
 pub mod closed;
+mod crews;
 pub mod db;
 pub mod error;
 pub mod garbage;

@@ -20,7 +20,7 @@ const TRY_AGAIN: Duration = Duration::from_millis(5);
 impl Db {
     /// Has no range begin with the key `at`: one that does becomes a part of the one before.
     pub async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
-        match &self.target() {
+        match &self.crew(self.captain_of(at)).target() {
             Target::Local(leaseholder) => leaseholder.merge(at).await,
             Target::Remote(link) => {
                 let body = Body::Merge(SplitAt { key: at.clone() });

@@ -1,5 +1,6 @@
 //! The transaction handle: what SQL holds of a transaction, and its life from the first read to the
-//! commit. Reads are in [`crate::gateway::read`], large transactions in [`crate::gateway::intents`].
+//! commit. Reads are in [`crate::gateway::read`], large transactions in [`crate::gateway::intents`], and those that have to do with
+//! several leaseholders in [`crate::gateway::sides`].
 
 use std::any::Any;
 use std::sync::Arc;
@@ -9,15 +10,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
+use cairn_raft::RangeId;
+use cairn_raft::store::FIRST_RANGE;
+use futures_util::future::join_all;
 use smallvec::smallvec;
 
-use crate::gateway::buffer::{Points, WriteBuffer, Written};
+use crate::gateway::buffer::{Entry, Points, WriteBuffer, Written};
+use crate::gateway::circles::unless_in_circle;
 use crate::gateway::held_locks::{HeldLocks, Released};
 use crate::gateway::intents::Intents;
+use crate::gateway::over_crews::WritesByCrew;
 use crate::gateway::participant::{Participant, Parts, Writes};
 use crate::gateway::read_set::ReadSet;
 use crate::gateway::references::Certain;
 use crate::gateway::rest::Rest;
+use crate::gateway::sides::Side;
 use crate::gateway::turns::Prospects;
 use crate::leaseholder::admit::behind;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity, changed_leaseholder, concurrent_update};
@@ -185,8 +192,14 @@ enum Inside {
 /// back.
 pub struct Txn {
     pub(crate) db: Arc<Db>,
+    /// Whose leaseholder it deals with now: fields up to the read set are of that side ([`crate::gateway::sides`]).
+    pub(crate) captain: RangeId,
     /// Who does what it asks for.
     pub(crate) participant: Participant,
+    /// Its other sides.
+    pub(crate) aside: Vec<Side>,
+    /// The snapshot can be read at this side.
+    pub(crate) is_readable: bool,
     pub(crate) options: TxnOptions,
     pub(crate) finished: bool,
     /// Zero until the first operation.
@@ -245,7 +258,10 @@ pub struct Txn {
 impl Txn {
     pub(crate) fn new(db: Arc<Db>, options: TxnOptions) -> Txn {
         Txn {
+            captain: FIRST_RANGE,
             participant: Participant::new(&db, &options),
+            aside: Vec::new(),
+            is_readable: true,
             db,
             options,
             finished: false,
@@ -287,7 +303,8 @@ impl Txn {
 
     /// `lock_timeout` from the next request on; zero: nobody is waited for. Returns what it was.
     pub fn set_lock_timeout(&mut self, timeout: Option<Duration>) -> Option<Duration> {
-        if let Some(there) = self.participant.there() {
+        let aside = self.aside.iter_mut().map(|side| &mut side.participant);
+        for there in std::iter::once(&mut self.participant).chain(aside).filter_map(Participant::there) {
             there.set_lock_timeout(timeout);
         }
         std::mem::replace(&mut self.options.lock_timeout, timeout)
@@ -302,8 +319,10 @@ impl Txn {
         let has_begun = self.pin.is_some()
             || self.has_writes()
             || self.locks.iter().next().is_some()
+            || !self.aside.is_empty()
             || self.participant.has_begun();
         if is_elsewhere && !has_begun {
+            self.captain = FIRST_RANGE;
             self.participant = Participant::new(&self.db, &self.options);
         }
     }
@@ -311,7 +330,11 @@ impl Txn {
     /// What other gateways have committed into the watched span, as the leaseholder said with its last answer to
     /// this transaction.
     pub fn watch(&self) -> Watch {
-        self.participant.watch(&self.db)
+        if self.captain == FIRST_RANGE {
+            return self.participant.watch(&self.db);
+        }
+        let first = self.aside.iter().find(|side| side.captain == FIRST_RANGE);
+        first.map_or_else(|| self.db.watch(), |side| side.participant.watch(&self.db))
     }
 
     /// A snapshot that is drawn or moved from now on is of use only if others have committed to the watched span
@@ -345,6 +368,9 @@ impl Txn {
             self.rebind();
         }
         self.earlier_reads.append(&mut self.reads);
+        for side in &mut self.aside {
+            side.earlier_reads.append(&mut side.reads);
+        }
         self.step();
         self.statement_start = self.read_seq;
         self.points.0.clear();
@@ -459,7 +485,7 @@ impl Txn {
             return Ok(self.read_ts);
         }
         self.snapshot().await?;
-        self.db.now().await
+        if self.db.is_apart() { Box::pin(self.draw_over_crews(true)).await } else { self.db.now().await }
     }
 
     /// Reads from here on see what was committed at `ts`, which [`Txn::newest`] has given, up to [`Txn::look_back`].
@@ -504,12 +530,16 @@ impl Txn {
             // The one around it has to.
             return Err(concurrent_update(b""));
         }
+        if self.aside.iter().any(|side| side.participant.is_lost()) {
+            return Err(changed_leaseholder());
+        }
         match &self.participant {
             Participant::Here(here) => here.leaseholder.check_tenure()?,
             Participant::There(there) if there.is_lost() => return Err(changed_leaseholder()),
             Participant::There(_) => {}
         }
         self.reads.clear();
+        self.aside.iter_mut().for_each(|side| side.reads.clear());
         // Its locks stay: they are what lets it get further the next time.
         self.take_back(Savepoint(self.statement_start));
         self.step();
@@ -582,12 +612,15 @@ impl Txn {
         /// Keys asked for at once.
         const KEYS: usize = 256;
         self.check_writable()?;
-        let (read_ts, seq) = (self.snapshot().await?, self.write_seq);
-        self.statement_has_read = true;
-        let mut found = Vec::new();
-        for (number, keys) in keys.chunks(KEYS).enumerate().take_while(|_| most > 0) {
+        let seq = self.write_seq;
+        let (mut found, mut at) = (Vec::new(), 0);
+        while at < keys.len() && most > 0 {
             self.check_running()?;
+            self.turn_to(&keys[at])?;
+            let read_ts = self.snapshot().await?;
+            self.statement_has_read = true;
             self.make_room_for_locks().await?;
+            let keys = self.of_one_crew(&keys[at..keys.len().min(at + KEYS)], self.captain);
             let left = u32::try_from(most - found.len()).unwrap_or(u32::MAX);
             let wanted = Wanted { strength, read_ts, most: left, seq };
             let Parts { participant, asking, locks, .. } = self.parts();
@@ -597,10 +630,11 @@ impl Txn {
                 let exist = self.refer_to(&chosen, Vec::new()).await?;
                 some = some.into_iter().zip(exist).filter_map(|(at, exists)| exists.then_some(at)).collect();
             }
-            found.extend(some.into_iter().map(|at| number * KEYS + at as usize));
+            found.extend(some.into_iter().map(|position| at + position as usize));
             if found.len() >= most {
                 break;
             }
+            at += keys.len();
         }
         Ok(found)
     }
@@ -619,6 +653,7 @@ impl Txn {
     /// Lets go of an object's lock before the transaction ends; `kept`: it had been locked more strongly, and is locked like
     /// this from now on.
     pub async fn unlock(&mut self, key: &[u8], kept: Option<LockStrength>) -> Result<(), TxnError> {
+        self.turn_to(key)?;
         let (key, hash) = (Bytes::copy_from_slice(key), KeyHash::of(key));
         let kept = kept.map_or(Strengths::NONE, Strengths::of);
         self.let_go(&[Released { key, hash, was_seen: false, kept }]).await
@@ -626,7 +661,7 @@ impl Txn {
 
     /// Whether the leaseholder that this transaction has its locks from is gone, and the locks with it.
     pub fn has_lost_locks(&self) -> bool {
-        self.participant.is_lost()
+        self.participant.is_lost() || self.aside.iter().any(|side| side.participant.is_lost())
     }
 
     /// `reads`: what is newest of the key is read next, at the snapshot. Where that is not drawn yet, it is drawn behind the
@@ -645,14 +680,21 @@ impl Txn {
         if self.options.read_only && would_write || self.options.as_of.is_some() {
             return Err(TxnError::ReadOnly);
         }
+        self.turn_to(key)?;
         if self.locks.are_enough(key, hash, strength) {
             return Ok(());
         }
         self.make_room_for_locks().await?;
         let at = if reads && self.participant.is_there() { Some(self.next_read().await?) } else { None };
         let key = Bytes::copy_from_slice(key);
+        let is_apart = self.db.is_apart();
         let Parts { participant, asking, locks, .. } = self.parts();
-        let drawn = participant.lock(&asking, locks, (&key, hash), strength, at).await?;
+        let drawn = if is_apart {
+            let lock = participant.lock(&asking, locks, (&key, hash), strength, at);
+            Box::pin(unless_in_circle(asking.db, asking.options, lock)).await?
+        } else {
+            participant.lock(&asking, locks, (&key, hash), strength, at).await?
+        };
         locks.took(key, hash, strength, since);
         if at == Some(Timestamp::ZERO) { self.take_drawn(drawn) } else { Ok(()) }
     }
@@ -743,8 +785,15 @@ impl Txn {
     /// After an error the transaction can only be rolled back: to this savepoint, to an earlier one, or as a whole.
     pub async fn rollback_to(&mut self, savepoint: Savepoint) -> Result<(), TxnError> {
         self.take_back(savepoint);
-        let released = self.locks.taken_since(savepoint.0);
-        self.let_go(&released).await
+        // Each side has its turn.
+        for at in 0..=self.aside.len() {
+            let released = self.locks.taken_since(savepoint.0);
+            self.let_go(&released).await?;
+            if at < self.aside.len() {
+                self.swap(at);
+            }
+        }
+        Ok(())
     }
 
     /// Lets go of locks before the end.
@@ -769,6 +818,10 @@ impl Txn {
         self.marks.retain(|mark| *mark <= savepoint.0);
         self.reads.forget_looks(savepoint.0);
         self.earlier_reads.forget_looks(savepoint.0);
+        for side in &mut self.aside {
+            side.reads.forget_looks(savepoint.0);
+            side.earlier_reads.forget_looks(savepoint.0);
+        }
         self.notes.retain(|note| note.seq <= savepoint.0);
         for note in &mut self.notes {
             note.done = note.done.filter(|seq| *seq <= savepoint.0);
@@ -853,6 +906,13 @@ impl Txn {
         if self.finished || self.intents.is_some() || !self.participant.start_over() {
             return false;
         }
+        for side in &mut self.aside {
+            if !side.participant.start_over() {
+                return false;
+            }
+            side.reads.clear();
+            side.earlier_reads.clear();
+        }
         self.reads.clear();
         self.earlier_reads.clear();
         self.around.clear();
@@ -865,18 +925,29 @@ impl Txn {
 
     /// Whether it has locked rows, beside objects.
     pub fn has_locked_rows(&self) -> bool {
-        self.locks.count() > 0
+        self.locks.count() > 0 || self.aside.iter().any(|side| side.locks.count() > 0)
     }
 
     /// Nothing is committed any more.
     async fn abort(&mut self) {
         let Parts { participant, asking, .. } = self.parts();
         participant.abort(&asking).await;
+        if !self.aside.is_empty() {
+            Box::pin(self.abort_aside()).await;
+        }
+    }
+
+    async fn abort_aside(&mut self) {
+        let (asking, sides) = self.sides();
+        join_all(sides.into_iter().skip(1).map(|side| side.participant.abort(&asking))).await;
     }
 
     async fn commit_writes(&mut self) -> Result<Timestamp, TxnError> {
         if self.intents.is_some() {
             return Box::pin(self.commit_intents()).await;
+        }
+        if self.db.is_apart() {
+            return Box::pin(self.commit_apart()).await;
         }
         if self.buffer.is_empty() {
             let confirm_at = if self.has_seen_under_locks() { self.read_ts } else { Timestamp::ZERO };
@@ -884,12 +955,17 @@ impl Txn {
             participant.end(&asking, locks, confirm_at).await?;
             return Ok(self.read_ts);
         }
-        let writes = self.take_writes();
-        self.commit_keys(writes, false).await
+        let entries = self.buffer.take();
+        let writes = self.writes_of(entries);
+        self.commit_keys_here(writes, false).await
     }
 
-    /// Commits `keys`, ascending and not none, by one command; `absent`: none of them may exist.
-    async fn commit_keys(&mut self, keys: Vec<KeyWrite>, absent: bool) -> Result<Timestamp, TxnError> {
+    /// Commits `keys`, ascending and not none, of the present side alone; `absent`: none of them may exist.
+    pub(crate) async fn commit_keys_here(
+        &mut self,
+        keys: Vec<KeyWrite>,
+        absent: bool,
+    ) -> Result<Timestamp, TxnError> {
         let read_ts = self.snapshot().await?;
         let identity = self.new_identity(keys[0].key.clone());
         self.earlier_reads.append(&mut self.reads);
@@ -918,13 +994,19 @@ impl Txn {
             let (hash, values) = (KeyHash::of(&key), smallvec![(self.write_seq, Written::Value(value))]);
             Ok(KeyWrite { key, hash, values, locked: false, seen: None })
         });
-        let writes = writes.collect::<Result<_, TxnError>>()?;
-        self.commit_keys(writes, true).await
+        let writes = writes.collect::<Result<Vec<KeyWrite>, TxnError>>()?;
+        if !self.db.is_apart() {
+            return self.commit_keys_here(writes, true).await;
+        }
+        let mut by_crew = WritesByCrew::new();
+        for write in writes {
+            by_crew.entry(self.db.captain_of(&write.key)).or_default().push(write);
+        }
+        Box::pin(self.commit_by_crew(by_crew, true)).await
     }
 
-    /// Takes the buffered writes out, each with what is known under its lock.
-    fn take_writes(&mut self) -> Vec<KeyWrite> {
-        let entries = self.buffer.take();
+    /// Writes of the present side, each with what is known under its lock.
+    pub(crate) fn writes_of(&self, entries: impl IntoIterator<Item = (Bytes, Entry)>) -> Vec<KeyWrite> {
         let writes = entries.into_iter().map(|(key, entry)| {
             let lock = self.locks.find(&key, entry.hash);
             KeyWrite {
@@ -959,6 +1041,12 @@ impl Txn {
     fn finish(&mut self) {
         self.finished = true;
         self.rest = self.participant.leave(&self.locks);
+        for mut side in self.aside.drain(..) {
+            drop(side.participant.leave(&side.locks));
+            if let Some(pin) = side.pin.take() {
+                side.participant.live().unpin(pin);
+            }
+        }
         self.locks.take();
         self.prospects.clear();
         self.buffer.take();
@@ -998,7 +1086,7 @@ impl Txn {
     /// The read timestamp, drawn now where it must be.
     #[inline]
     pub(crate) async fn snapshot(&mut self) -> Result<Timestamp, TxnError> {
-        if !self.wants_snapshot {
+        if !self.wants_snapshot && self.is_readable {
             return Ok(self.read_ts);
         }
         self.draw_snapshot().await
@@ -1006,6 +1094,9 @@ impl Txn {
 
     async fn draw_snapshot(&mut self) -> Result<Timestamp, TxnError> {
         self.check_running()?;
+        if self.db.is_apart() && self.options.as_of.is_none() {
+            return Box::pin(self.draw_apart()).await;
+        }
         if let Some(as_of) = self.options.as_of {
             let now = self.db.now().await?;
             if as_of > now {
@@ -1034,13 +1125,14 @@ impl Txn {
 
     /// Whether a leaseholder elsewhere draws its snapshots: it knows what was acknowledged before.
     fn draws_there(&self) -> bool {
-        self.participant.is_there() && self.options.as_of.is_none() && !self.db.config.faults.own_snapshots
+        let draws = self.options.as_of.is_none() && !self.db.config.faults.own_snapshots;
+        self.participant.is_there() && draws && !self.db.is_apart()
     }
 
     /// Where the next read is to be; zero: its participant draws the snapshot with it, and [`Txn::take_drawn`] follows.
     #[inline]
     pub(crate) async fn next_read(&mut self) -> Result<Timestamp, TxnError> {
-        if !self.wants_snapshot {
+        if !self.wants_snapshot && self.is_readable {
             return Ok(self.read_ts);
         }
         if !self.draws_there() {
@@ -1063,7 +1155,7 @@ impl Txn {
     }
 
     /// Pins some timestamp, if none is.
-    async fn pin_something(&mut self) -> Result<(), TxnError> {
+    pub(crate) async fn pin_something(&mut self) -> Result<(), TxnError> {
         while self.pin.is_none() {
             let hlc = self.db.store().hlc();
             match self.live().pin_new(|| hlc.try_now()) {
@@ -1126,11 +1218,19 @@ impl Txn {
         if self.wants_snapshot {
             return self.draw_snapshot().await.map(|_| ());
         }
-        let has_read = !self.reads.is_empty() || !self.earlier_reads.is_empty();
+        let has_read = !self.reads.is_empty()
+            || !self.earlier_reads.is_empty()
+            || self.aside.iter().any(|side| !side.reads.is_empty() || !side.earlier_reads.is_empty());
         let upto = match least {
+            _ if self.expected.is_some() && self.db.is_apart() => {
+                Box::pin(self.draw_over_crews(false)).await?
+            }
             Some(least) if has_read => least,
             _ => self.db.now().await?,
         };
+        if self.db.is_apart() {
+            return Box::pin(self.refresh_sides(upto)).await;
+        }
         let after = self.read_ts;
         let Parts { participant, asking, earlier_reads, reads, .. } = self.parts();
         participant.refresh(&asking, [earlier_reads, reads], (after, upto)).await?;

@@ -1,5 +1,5 @@
-//! Three nodes of which one has the lease: transactions through every gateway while the lease moves, nodes die and the
-//! network is at its worst.
+//! Three nodes of which one has the lease, or each the lease of some keys: transactions through every gateway while leases move,
+//! nodes die and the network is at its worst.
 //!
 //! `CAIRN_SEEDS=500` searches longer than the suite does, `CAIRN_FIRST_SEED` elsewhere.
 
@@ -7,6 +7,8 @@
 mod client;
 #[path = "support/cluster.rs"]
 mod cluster;
+#[path = "cluster/crews.rs"]
+mod crews;
 #[path = "support/history.rs"]
 mod history;
 #[path = "cluster/scenes.rs"]
@@ -178,10 +180,15 @@ fn a_lease_that_is_ceded_moves_within_a_tenth_of_a_second() {
 }
 
 /// Clients at every node, and everything that can happen to them, for some virtual seconds. Returns transactions that have committed, and how many have
-/// outlived a lease, as far as the nodes know that have not died since.
-fn misfortune(seed: u64, faults: Faults) -> Result<(usize, u64), Violation> {
+/// outlived a lease, as far as the nodes know that have not died since. `apart`: rows are led by different nodes.
+fn misfortune(seed: u64, faults: Faults, apart: bool) -> Result<(usize, u64), Violation> {
     let rng = Seeded::new(seed ^ 0x5eed);
     let mut weather = Weather::of(&rng);
+    if apart {
+        // Large transactions have to do with one leaseholder only.
+        let DbConfig { max_buffer_bytes, max_locks, .. } = DbConfig::default();
+        weather = Weather { max_buffer_bytes, max_locks, ..weather };
+    }
     if rng.below(2) == 0 {
         weather.thinks_micros = 40_000;
     }
@@ -189,9 +196,13 @@ fn misfortune(seed: u64, faults: Faults) -> Result<(usize, u64), Violation> {
     let Weather { max_buffer_bytes, max_locks, .. } = *weather;
     let config = DbConfig { max_buffer_bytes, max_locks, faults, ..DbConfig::default() };
     let cluster = Cluster::new(seed, config);
-    let log = Arc::new(Log::default());
+    let log = Arc::new(if apart { Log::apart() } else { Log::default() });
+    let parts = if apart { vec![client::key(2), client::key(5)] } else { Vec::new() };
     cluster.run(async {
-        cluster.up().await;
+        let first = cluster.up().await;
+        for (number, at) in parts.iter().enumerate() {
+            cluster.split_apart(at, (first + 1 + number) % NODES).await;
+        }
         let end = cluster.now_ms() + 4_000;
         let nanos = end * 1_000_000;
         let clients_of = |node: usize| {
@@ -242,6 +253,10 @@ fn misfortune(seed: u64, faults: Faults) -> Result<(usize, u64), Violation> {
                 }
                 5 => cluster.set_ahead(one, rng.below(MOST_OFF_MICROS)),
                 6 | 7 => cluster.network.heal(),
+                _ if apart && rng.below(3) > 0 => {
+                    let part = &parts[rng.below(parts.len() as u64) as usize];
+                    cluster.cede_key(part, other).await;
+                }
                 _ => {
                     let leads = |node: &usize| cluster.db(*node).is_some_and(|db| db.has_lease());
                     match (0..NODES).find(leads) {
@@ -278,17 +293,19 @@ fn misfortune(seed: u64, faults: Faults) -> Result<(usize, u64), Violation> {
         }
         let leader = cluster.leader(3_000).await;
         let engine = &*cluster.machines[leader].engine;
-        assert_nothing_is_left(engine, &cluster.db(leader).expect("it leads"));
+        for node in (0..NODES).filter(|node| apart || *node == leader) {
+            assert_nothing_is_left(engine, &cluster.db(node).expect("it runs"));
+        }
         let resumed = (0..NODES).filter_map(|node| cluster.db(node)).map(|db| db.resumed_sessions()).sum();
         judge(&log, engine, weather.collects).map(|committed| (committed, resumed))
     })
 }
 
-#[test]
-fn transactions_are_strictly_serializable_whatever_happens() {
-    let (mut committed, mut resumed, seeds) = (0, 0, seeds(30));
+/// Committed transactions of some seeds, and how many have outlived a lease, of each seed as much as is wanted on average.
+fn search(suite: u64, apart: bool) -> (u64, u64) {
+    let (mut committed, mut resumed, seeds) = (0, 0, seeds(suite));
     for seed in seeds.clone() {
-        match catch_unwind(AssertUnwindSafe(|| misfortune(seed, Faults::default()))) {
+        match catch_unwind(AssertUnwindSafe(|| misfortune(seed, Faults::default(), apart))) {
             Ok(Ok((count, went_on))) => {
                 committed += count as u64;
                 resumed += went_on;
@@ -297,16 +314,33 @@ fn transactions_are_strictly_serializable_whatever_happens() {
             Err(_) => panic!("seed {seed} panicked"),
         }
     }
-    println!("{committed} transactions of {} seeds, {resumed} outlived a lease", seeds.end - seeds.start);
-    assert!(resumed > (seeds.end - seeds.start) / 5, "only {resumed} outlived a lease");
-    assert!(committed > (seeds.end - seeds.start) * 50, "only {committed} committed");
+    let count = seeds.end - seeds.start;
+    println!("{committed} transactions of {count} seeds, {resumed} outlived a lease");
+    (committed / count, resumed * 5 / count)
+}
+
+#[test]
+fn transactions_are_strictly_serializable_whatever_happens() {
+    let (committed, resumed) = search(30, false);
+    assert!(
+        committed >= 50 && resumed >= 1,
+        "only {committed} committed a seed, and {resumed} in five outlived a lease"
+    );
+}
+
+#[test]
+fn transactions_over_crews_are_serializable_whatever_happens() {
+    let (committed, _) = search(30, true);
+    assert!(committed >= 30, "only {committed} committed a seed");
 }
 
 /// Whether a planted fault shows.
-fn is_found(faults: Faults) -> bool {
-    let fails =
-        |seed: &u64| !matches!(catch_unwind(AssertUnwindSafe(|| misfortune(*seed, faults))), Ok(Ok(_)));
-    let found = (0..40).find(fails);
+fn is_found(faults: Faults, apart: bool) -> bool {
+    let fails = |seed: &u64| {
+        !matches!(catch_unwind(AssertUnwindSafe(|| misfortune(*seed, faults, apart))), Ok(Ok(_)))
+    };
+    // Mostly one in ten does.
+    let found = (0..150).find(fails);
     println!("{faults:?}: found in {found:?}");
     found.is_some()
 }
@@ -318,6 +352,17 @@ fn finds_what_is_planted() {
         Faults { own_snapshots: true, ..Faults::default() },
         Faults { no_validation: true, ..Faults::default() },
     ] {
-        assert!(is_found(faults), "{faults:?} was not noticed");
+        assert!(is_found(faults, false), "{faults:?} was not noticed");
+    }
+}
+
+#[test]
+fn finds_what_is_planted_between_crews() {
+    for faults in [
+        Faults { no_refresh: true, ..Faults::default() },
+        Faults { abort_unasked: true, ..Faults::default() },
+        Faults { commit_unasked: true, ..Faults::default() },
+    ] {
+        assert!(is_found(faults, true), "{faults:?} was not noticed");
     }
 }

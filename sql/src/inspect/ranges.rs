@@ -19,7 +19,7 @@ table! {
 pub(super) fn complete_until(inspected: &Inspected, replica: &ReplicaInfo) -> Timestamp {
     let live = match &inspected.live {
         None => Timestamp::ZERO,
-        Some(db) if db.has_lease() => Timestamp::MAX,
+        Some(db) if db.serves(&replica.descriptor.start) => Timestamp::MAX,
         Some(db) => {
             let complete = db.store().complete(replica.descriptor.range);
             complete.map_or(Timestamp::ZERO, |complete| complete.upto)

@@ -780,7 +780,7 @@ impl Session {
                     && txn.options.isolation != Isolation::RepeatableRead
                     && self.portals.is_empty()
                     && self.cursors.views().next().is_none()
-                    && self.node.db().has_lease()
+                    && self.node.db().serves_all()
                     && txn.has_made(table, &self.node.catalog())
                 {
                     let filling = Filling::begin(&self.node, &mut txn.txn, &mut txn.changes, table).await?;

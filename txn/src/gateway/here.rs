@@ -12,15 +12,19 @@ use tokio::sync::oneshot;
 
 use super::buffer::{Entry, Points, WriteBuffer};
 use super::held_locks::{HeldLocks, Released};
-use super::participant::{Asking, LockedPoint, Point, Shown, Terms, Writes, add_released, is_written_out};
+use super::participant::{
+    Asking, LockedPoint, Point, Settling, Shown, Terms, Writes, add_released, is_written_out,
+};
 use super::read_set::ReadSet;
 use super::rest::Rest;
-use crate::leaseholder::commit::{CommitRequest, KeyWrite, TxnIdentity};
+use crate::leaseholder::commit::{CommitRequest, KeyWrite, TxnIdentity, changed_leaseholder};
 use crate::leaseholder::commit_intents::CommitIntents;
 use crate::leaseholder::intent_holder::IntentHolder;
 use crate::leaseholder::lock::Wanted;
 use crate::leaseholder::lock_table::Requester;
+use crate::leaseholder::prepared::{Preparation, Prepared, Settlement};
 use crate::leaseholder::read::{Chunk, Row, SeenIntents};
+use crate::leaseholder::record::RecordSpan;
 use crate::leaseholder::slot::{KeyHash, Stamp};
 use crate::leaseholder::write_blocks::BlockRequest;
 use crate::leaseholder::write_intents::IntentRequest;
@@ -38,6 +42,8 @@ pub(crate) struct Here {
     holder: Option<Arc<IntentHolder>>,
     /// The last span admitted, at which timestamp: further chunks of it need no admission.
     admitted: Option<(Bytes, Bytes, Timestamp)>,
+    /// A commit over several crews that is under way.
+    prepared: Option<Arc<Prepared>>,
     /// Its commit may leave some work for when its client has the answer.
     pub(crate) answers_first: bool,
     /// That work. Only ever touched by who may change it: the lock lets the transaction be shared.
@@ -47,7 +53,15 @@ pub(crate) struct Here {
 impl Here {
     pub(crate) fn new(leaseholder: Arc<Leaseholder>, node: NodeId, options: &TxnOptions) -> Here {
         let who = Requester { owner: leaseholder.new_owner(), session: options.session, node };
-        Here { leaseholder, who, holder: None, admitted: None, answers_first: false, rest: Mutex::default() }
+        Here {
+            leaseholder,
+            who,
+            holder: None,
+            admitted: None,
+            prepared: None,
+            answers_first: false,
+            rest: Mutex::default(),
+        }
     }
 
     /// The transaction's intents, if it has any.
@@ -58,7 +72,7 @@ impl Here {
     /// Whose requests these are.
     #[inline]
     fn own(&self) -> Own<'_> {
-        Own { latch: None, holder: self.holder.as_ref() }
+        Own { holder: self.holder.as_ref(), ..Own::default() }
     }
 
     /// The own intents as reads up to `seq` see them.
@@ -362,6 +376,74 @@ impl Here {
         self.settled(asking, &intents.identity, outcome).await
     }
 
+    pub(super) async fn prepare(
+        &mut self,
+        asking: &Asking<'_>,
+        reads: &ReadSet,
+        writes: Writes,
+        waits: bool,
+    ) -> Result<Option<Timestamp>, TxnError> {
+        let Writes { identity, read_ts, keys, absent } = writes;
+        let request = Preparation {
+            who: self.who,
+            node: self.who.node,
+            identity,
+            isolation: asking.options.isolation,
+            read_ts,
+            writes: keys,
+            absent,
+            reads,
+            waits,
+            patience: asking.patience(),
+        };
+        let Some((prepared, ts)) = self.leaseholder.prepare(request).await? else { return Ok(None) };
+        self.prepared = Some(prepared);
+        Ok(Some(ts))
+    }
+
+    pub(super) async fn settle(
+        &self,
+        asking: &Asking<'_>,
+        locks: &HeldLocks,
+        reads: &mut ReadSet,
+        settling: Settling,
+    ) -> Result<(), TxnError> {
+        let Settling { read_ts, commit_ts, lays } = settling;
+        let request = Settlement {
+            isolation: asking.options.isolation,
+            read_ts,
+            commit_ts,
+            locks: locks.iter(),
+            reads,
+            lays,
+            patience: asking.patience(),
+        };
+        self.leaseholder.settle(self.prepared.as_ref(), request).await
+    }
+
+    pub(super) async fn decide(
+        &self,
+        asking: &Asking<'_>,
+        identity: &TxnIdentity,
+        elsewhere: Vec<(Bytes, Bytes)>,
+    ) -> Result<Timestamp, TxnError> {
+        let prepared = self.prepared.as_ref().ok_or_else(changed_leaseholder)?;
+        let elsewhere = elsewhere.into_iter().map(|(start, end)| RecordSpan { start, end }).collect();
+        let outcome = self.leaseholder.decide(prepared, elsewhere, &asking.options.cancel).await;
+        self.settled(asking, identity, outcome).await
+    }
+
+    pub(super) fn give_up_prepared(&mut self) {
+        self.has_committed(Timestamp::ZERO);
+    }
+
+    /// `at`: zero where that is not known.
+    pub(super) fn has_committed(&mut self, at: Timestamp) {
+        if let Some(prepared) = self.prepared.take() {
+            self.leaseholder.leave_prepared(&prepared, at);
+        }
+    }
+
     /// The outcome of a commit. Where the leaseholder cannot say, because the store lost the lease and the place where it
     /// would have seen the commit take effect, the next one can.
     async fn settled(
@@ -372,8 +454,8 @@ impl Here {
     ) -> Result<Timestamp, TxnError> {
         match outcome {
             Err(TxnError::Ambiguous(reason)) if !asking.db.store().is_closed() => {
-                let (lease, cancel) = (self.leaseholder.lease.sequence, &asking.options.cancel);
-                Box::pin(asking.db.link.find_commit(identity, lease, reason, cancel)).await
+                let under = (self.leaseholder.captain, self.leaseholder.lease.sequence);
+                Box::pin(asking.db.find_commit(identity, Some(under), reason, &asking.options.cancel)).await
             }
             outcome => outcome,
         }
@@ -395,6 +477,7 @@ impl Here {
     /// commit: whoever asks without waiting once it is answered must not find them held.
     pub(super) fn leave(&mut self, locks: &HeldLocks) -> Option<Rest> {
         drop(self.begin_abort());
+        self.give_up_prepared();
         let locks = locks.iter().map(|lock| (&lock.key, lock.hash));
         self.leaseholder.locks.release_all(self.who.owner, locks);
         let rest = self.rest.get_mut().take()?;

@@ -71,6 +71,10 @@ impl Txn {
         if self.buffer.is_empty() {
             return Ok(());
         }
+        let buffer = std::mem::take(&mut self.buffer);
+        let stays = self.stay_in_one_crew(buffer.iter().map(|(key, _)| key));
+        self.buffer = buffer;
+        stays?;
         self.snapshot().await?;
         self.see_points();
         if is_last {
@@ -117,6 +121,7 @@ impl Txn {
         let entry = |lock: &HeldLock| (lock.key.clone(), Entry { hash: lock.hash, values: Values::new() });
         let mut entries: Vec<(Bytes, Entry)> = exclusive.map(entry).collect();
         if let Some((anchor, _)) = entries.first() {
+            self.stay_in_one_crew(entries.iter().map(|(key, _)| key))?;
             self.snapshot().await?;
             self.enter_intents(anchor.clone());
             entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
@@ -166,6 +171,7 @@ impl Txn {
             }
         }
         self.flush_buffer(false).await?;
+        self.stay_in_one_crew(rows.iter().map(|(key, _)| key))?;
         self.snapshot().await?;
         self.see_points();
         self.statement_has_read = true;

@@ -9,23 +9,27 @@
 //! - [`intents`]: transactions that outgrow one command
 //! - [`follower`]: reads of the past from a replica without the lease
 //! - [`participant`]: who does what a transaction asks for, [`here`] or [`there`]
+//! - [`sides`], [`over_crews`], [`circles`]: several of them
 //! - [`remote`]: the way to a leaseholder on another node
 //! - [`rest`]: what a commit leaves to do behind its answer
 //! - [`turns`]: who reads a row that its client will write back
 //! - [`open_sessions`]: what the next leaseholder will have to know
 
 pub mod buffer;
+pub(crate) mod circles;
 pub mod follower;
 pub mod held_locks;
 mod here;
 pub mod intents;
 pub mod open_sessions;
+pub(crate) mod over_crews;
 pub(crate) mod participant;
 pub mod read;
 pub mod read_set;
 pub(crate) mod references;
 pub mod remote;
 pub mod rest;
+pub(crate) mod sides;
 pub mod span_reader;
 mod there;
 pub mod turns;

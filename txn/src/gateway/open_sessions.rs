@@ -96,7 +96,10 @@ impl SentStep {
                 }
                 _ => Vec::new(),
             },
-            commits: matches!(&request.body, Some(Body::Commit(_) | Body::CommitIntents(_))),
+            commits: matches!(
+                &request.body,
+                Some(Body::Commit(_) | Body::CommitIntents(_) | Body::Decide(_))
+            ),
             laid: match &request.body {
                 Some(Body::WriteIntents(write)) => Some(write.identity.clone()),
                 _ => None,
@@ -105,11 +108,19 @@ impl SentStep {
                 Some(Body::Stage(stage)) => !stage.reads.is_empty(),
                 // Where it fails the intents go, whether that is heard here or not.
                 Some(Body::CommitIntents(_)) => true,
+                // What is latched is known to that leaseholder alone.
+                Some(Body::Prepare(_) | Body::Settle(_) | Body::Decide(_)) => true,
                 _ => false,
             },
             is_last: matches!(
                 &request.body,
-                Some(Body::Commit(_) | Body::CommitIntents(_) | Body::End(_) | Body::CollectGarbage(_))
+                Some(
+                    Body::Commit(_)
+                        | Body::CommitIntents(_)
+                        | Body::Decide(_)
+                        | Body::End(_)
+                        | Body::CollectGarbage(_)
+                )
             ),
             is_commit: matches!(&request.body, Some(Body::Commit(_))),
         }
@@ -191,7 +202,7 @@ impl OpenSessions {
         if lease < self.fence {
             return false;
         }
-        let has_failed = matches!(outcome, Outcome::Failed(_));
+        let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Elsewhere(_));
         if step.is_last && !(has_failed && leaves_session(step.txn, step.is_commit)) {
             self.open.remove(&step.txn.number);
         }

@@ -1,4 +1,5 @@
-//! Who does what a transaction asks for: the leaseholder of the keys that it works with.
+//! Who does what a transaction asks for: the leaseholder of the keys that it works with. Where there are several, it turns from one
+//! to the other ([`super::sides`]).
 //!
 //! There is one interface and two implementations: on this node the leaseholder is called as functions on plain arguments
 //! ([`Here`]), on another one it is sent messages ([`There`]). What a transaction does with the answers is the same: [`Txn`]
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::Row as BlockRow;
+use cairn_raft::store::FIRST_RANGE;
 
 use super::buffer::{Entry, Points, WriteBuffer};
 use super::held_locks::{HeldLocks, Released};
@@ -76,7 +78,8 @@ impl Txn {
             options: &self.options,
             intents: self.intents.as_deref(),
             seq: self.read_seq,
-            expected: self.expected,
+            // Only the first crew's leaseholder knows.
+            expected: self.expected.filter(|_| self.captain == FIRST_RANGE),
             searches: self.passes_over(),
         };
         Parts {
@@ -151,7 +154,17 @@ impl Terms {
     }
 }
 
+/// Where a commit over several crews is settled.
+#[derive(Clone, Copy)]
+pub(crate) struct Settling {
+    pub(crate) read_ts: Timestamp,
+    pub(crate) commit_ts: Timestamp,
+    /// What was prepared is laid as intents.
+    pub(crate) lays: bool,
+}
+
 /// Writes to commit by one command.
+#[derive(Clone)]
 pub(crate) struct Writes {
     pub(crate) identity: TxnIdentity,
     pub(crate) read_ts: Timestamp,
@@ -162,9 +175,15 @@ pub(crate) struct Writes {
 }
 
 impl Participant {
-    /// Where the leaseholder is now.
+    /// Where the first crew's leaseholder is now.
+    #[inline]
     pub(crate) fn new(db: &Db, options: &TxnOptions) -> Participant {
-        match db.target() {
+        Participant::at(db.target(), db, options)
+    }
+
+    /// The leaseholder at `target`.
+    pub(crate) fn at(target: Target, db: &Db, options: &TxnOptions) -> Participant {
+        match target {
             Target::Local(leaseholder) => Participant::Here(Here::new(leaseholder, db.node, options)),
             Target::Remote(link) => Participant::There(Box::new(There::new(link, options))),
         }
@@ -450,6 +469,65 @@ impl Participant {
         match self {
             Participant::Here(here) => here.commit_intents(asking, locks, reads, read_ts).await,
             Participant::There(there) => Box::pin(there.commit_intents(asking, locks, reads, read_ts)).await,
+        }
+    }
+
+    /// Prepares writes for a commit over several crews: the lowest timestamp at which they can be committed. `None`: others are in the way.
+    /// `waits`: then they are waited for.
+    pub(crate) async fn prepare(
+        &mut self,
+        asking: &Asking<'_>,
+        locks: &mut HeldLocks,
+        reads: &ReadSet,
+        writes: Writes,
+        waits: bool,
+    ) -> Result<Option<Timestamp>, TxnError> {
+        match self {
+            Participant::Here(here) => here.prepare(asking, reads, writes, waits).await,
+            Participant::There(there) => there.prepare(asking, locks, reads, writes, waits).await,
+        }
+    }
+
+    /// Makes sure that all that the transaction rests on here is true where it commits.
+    pub(crate) async fn settle(
+        &mut self,
+        asking: &Asking<'_>,
+        locks: &mut HeldLocks,
+        reads: &mut ReadSet,
+        settling: Settling,
+    ) -> Result<(), TxnError> {
+        match self {
+            Participant::Here(here) => here.settle(asking, locks, reads, settling).await,
+            Participant::There(there) => there.settle(asking, locks, reads, settling).await,
+        }
+    }
+
+    /// Commits what has the anchor, and with it the transaction.
+    pub(crate) async fn decide(
+        &mut self,
+        asking: &Asking<'_>,
+        identity: &TxnIdentity,
+        elsewhere: Vec<(Bytes, Bytes)>,
+    ) -> Result<Timestamp, TxnError> {
+        match self {
+            Participant::Here(here) => here.decide(asking, identity, elsewhere).await,
+            Participant::There(there) => there.decide(asking, identity, elsewhere).await,
+        }
+    }
+
+    /// What was prepared is not to be committed, or not now.
+    pub(crate) async fn give_up_prepared(&mut self, asking: &Asking<'_>, locks: &mut HeldLocks) {
+        match self {
+            Participant::Here(here) => here.give_up_prepared(),
+            Participant::There(there) => there.give_up_prepared(asking, locks).await,
+        }
+    }
+
+    /// The transaction has committed elsewhere: what was prepared here takes effect.
+    pub(crate) fn has_committed(&mut self, at: Timestamp) {
+        match self {
+            Participant::Here(here) => here.has_committed(at),
+            Participant::There(there) => there.has_committed(at),
         }
     }
 

@@ -220,11 +220,17 @@ impl Txn {
         if !scan.end.is_empty() && scan.start >= scan.end {
             return Ok(None);
         }
+        let part = self.turn_to_scan(scan)?;
         let at = self.next_read().await?;
         let Parts { participant, asking, buffer, .. } = self.parts();
-        let Shown { rows, resume, read_ts } = participant.scan(&asking, scan, at, buffer, row).await?;
+        let of_crew = part.as_ref().unwrap_or(scan);
+        let Shown { rows, mut resume, read_ts } = participant.scan(&asking, of_crew, at, buffer, row).await?;
         if at.is_zero() {
             self.take_drawn(read_ts)?;
+        }
+        if let Some(part) = part.filter(|part| resume.is_none() && part != scan) {
+            // Where another crew's keys begin.
+            resume = Some(if scan.reverse { part.start } else { part.end });
         }
         self.rows_since_yield += rows;
         self.statement_has_read = true;
@@ -245,6 +251,8 @@ impl Txn {
     /// Reads a key that is not buffered into the scratch buffer; true if there is a value. `following` are likely to be read
     /// next.
     async fn read_point(&mut self, key: &[u8], following: &[Bytes]) -> Result<bool, TxnError> {
+        self.turn_to(key)?;
+        let following = self.of_one_crew(following, self.captain);
         let (hash, at) = (KeyHash::of(key), self.next_read().await?);
         let Parts { participant, asking, scratch, .. } = self.parts();
         let found = participant.read(&asking, (key, hash), at, following, scratch).await?;

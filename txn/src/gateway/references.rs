@@ -12,6 +12,7 @@
 //! long as the transaction does not delete it itself, nor goes back.
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use hashbrown::HashTable;
 
@@ -90,8 +91,12 @@ impl Txn {
             .filter_map(|position| Some((locks.get(*position)?.clone(), LockStrength::Share)))
             .collect();
         let are_locked = locks.len() == wanted.len();
-        let Parts { participant, asking, locks: held, .. } = self.parts();
-        let now = participant.lock_to_read(&asking, held, locks, &wanted).await?;
+        let now = if self.db.is_apart() {
+            Box::pin(self.lock_over_crews(locks)).await?
+        } else {
+            let Parts { participant, asking, locks: held, .. } = self.parts();
+            participant.lock_to_read(&asking, held, locks, &wanted).await?
+        };
         for (number, key) in wanted.iter().enumerate() {
             self.breathe(1).await;
             if self.buffered(key).is_some() {
@@ -99,8 +104,10 @@ impl Txn {
                 continue;
             }
             let (hash, seen) = (KeyHash::of(key), self.read_seq);
+            self.turn_to(key)?;
+            let following = self.of_one_crew(&wanted[number + 1..], self.captain);
             let Parts { participant, asking, scratch, reads, .. } = self.parts();
-            let read = participant.read(&asking, (key, hash), now, &wanted[number + 1..], scratch).await?;
+            let read = participant.read(&asking, (key, hash), now, following, scratch).await?;
             if read.exists && !read.is_own {
                 reads.add_present(key, hash, read.stamp);
             }
@@ -110,6 +117,22 @@ impl Txn {
             found[unsure[number]] = read.exists;
         }
         Ok(found)
+    }
+
+    /// Locks objects, wherever they are. Returns a timestamp above whatever was committed by those who had the locks before.
+    async fn lock_over_crews(
+        &mut self,
+        mut locks: Vec<(Bytes, LockStrength)>,
+    ) -> Result<Timestamp, TxnError> {
+        while let Some((first, _)) = locks.first() {
+            self.turn_to(first)?;
+            let is_of_other = |(key, _): &(Bytes, LockStrength)| self.db.captain_of(key) != self.captain;
+            let others = locks.iter().position(is_of_other).unwrap_or(locks.len());
+            let rest = locks.split_off(others);
+            let Parts { participant, asking, locks: held, .. } = self.parts();
+            participant.lock_objects(&asking, held, std::mem::replace(&mut locks, rest)).await?;
+        }
+        self.draw_over_crews(true).await
     }
 
     /// Whether a key will certainly exist when this transaction commits.

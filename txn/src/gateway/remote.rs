@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{LeaseChanges, Store};
+use cairn_raft::{LeaseChanges, RangeId, Store};
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -43,10 +43,12 @@ const CANCEL_FOR: Duration = GRACE.saturating_mul(2);
 /// ([`crate::leaseholder::tenure`]).
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
 
-/// A leaseholder on another node, and what all transactions of this node's gateway share towards it.
+/// A crew's leaseholder on another node, and what all transactions of this node's gateway share towards it.
 pub struct RemoteLeaseholder {
     /// This node's.
     pub store: Arc<Store>,
+    /// The range whose lease it has.
+    captain: RangeId,
     remote: Arc<dyn Remote>,
     /// This node.
     node: NodeId,
@@ -95,6 +97,8 @@ enum Failed {
     TooLarge(TxnError),
     /// It was refused: not executed.
     NoSession,
+    /// The same, as the keys are another crew's by now. A commit may have taken effect before.
+    Elsewhere,
     /// Certainly not executed.
     NotSent(String),
     /// Perhaps executed.
@@ -107,7 +111,7 @@ impl From<Failed> for TxnError {
     fn from(failed: Failed) -> TxnError {
         match failed {
             Failed::With(error) | Failed::TooLarge(error) => error,
-            Failed::NoSession => changed_leaseholder(),
+            Failed::NoSession | Failed::Elsewhere => changed_leaseholder(),
             Failed::NotSent(reason) | Failed::Unknown(reason) => TxnError::Unavailable(reason),
             Failed::GivenUp => TxnError::Canceled,
         }
@@ -122,16 +126,36 @@ impl RemoteLeaseholder {
         node: NodeId,
         hints: Hints,
     ) -> Result<Arc<RemoteLeaseholder>, TxnError> {
-        let incarnation = store.now().await.map_err(no_timestamp)?;
+        let incarnation = store.now().await.map_err(no_timestamp)?.0;
         let leaseholder = match hints {
             Hints::OfStore => store.leaseholder_hint(FIRST_RANGE).unwrap_or(node),
             Hints::Only(leaseholder) => leaseholder,
         };
+        Ok(RemoteLeaseholder::begin(store, remote, (node, incarnation), (FIRST_RANGE, hints, leaseholder)))
+    }
+
+    /// Towards the leaseholder of another captain's crew.
+    pub fn beside(&self, captain: RangeId) -> Arc<RemoteLeaseholder> {
+        let (store, remote) = (Arc::clone(&self.store), Arc::clone(&self.remote));
+        let leaseholder = store.leaseholder_hint(captain).unwrap_or(self.node);
+        let gateway = (self.node, self.gateway().incarnation);
+        let link = RemoteLeaseholder::begin(store, remote, gateway, (captain, self.hints, leaseholder));
+        link.set_contacts(self.contacts());
+        link
+    }
+
+    fn begin(
+        store: Arc<Store>,
+        remote: Arc<dyn Remote>,
+        (node, incarnation): (NodeId, u64),
+        (captain, hints, leaseholder): (RangeId, Hints, NodeId),
+    ) -> Arc<RemoteLeaseholder> {
         let link = Arc::new(RemoteLeaseholder {
             remote,
+            captain,
             node,
             hints,
-            incarnation: AtomicU64::new(incarnation.0),
+            incarnation: AtomicU64::new(incarnation),
             leaseholder: AtomicU64::new(leaseholder),
             contacts: Mutex::default(),
             watch: Mutex::default(),
@@ -145,7 +169,12 @@ impl RemoteLeaseholder {
         });
         let task = announce(Arc::downgrade(&link));
         link.store.env().runtime.spawn("announcements", Box::pin(task));
-        Ok(link)
+        link
+    }
+
+    /// The range whose lease it has.
+    pub fn captain(&self) -> RangeId {
+        self.captain
     }
 
     /// The nodes that may have the lease.
@@ -217,7 +246,7 @@ impl RemoteLeaseholder {
     /// Who leads the range, as far as this node's replica knows.
     fn hint(&self) -> Option<NodeId> {
         match self.hints {
-            Hints::OfStore => self.store.leaseholder_hint(FIRST_RANGE),
+            Hints::OfStore => self.store.leaseholder_hint(self.captain),
             Hints::Only(_) => None,
         }
     }
@@ -304,20 +333,14 @@ impl RemoteLeaseholder {
         Ok(unless_canceled(cancel, self.call(None, request)).await??)
     }
 
-    /// What has become of a commit that was proposed here under the lease `lease`, which is over, and of which the
-    /// store can say no more than `reason`.
-    pub async fn find_commit(
-        &self,
-        identity: &TxnIdentity,
-        lease: u64,
-        reason: String,
-        cancel: &CancelToken,
-    ) -> Result<Timestamp, TxnError> {
+    /// What has become of a commit that was proposed under the lease `lease`, which is over.
+    pub async fn find_commit(&self, identity: &TxnIdentity, lease: u64, cancel: &CancelToken) -> Asked {
         let body = Body::FindCommit(FindCommit { identity: identity.into(), lease });
         match unless_canceled(cancel, self.call(None, request_of(None, body))).await {
-            Ok(Ok(Reply { outcome: Outcome::Committed(ts), .. })) => Ok(Timestamp(ts)),
-            Ok(Err(Failed::NoSession)) => Err(changed_leaseholder()),
-            _ => Err(TxnError::Ambiguous(reason)),
+            Ok(Ok(Reply { outcome: Outcome::Committed(ts), .. })) => Asked::Committed(Timestamp(ts)),
+            Ok(Err(Failed::NoSession)) => Asked::Refused,
+            Ok(Err(Failed::Elsewhere)) => Asked::Elsewhere,
+            _ => Asked::Unknown,
         }
     }
 
@@ -327,13 +350,7 @@ impl RemoteLeaseholder {
             Hints::OfStore => self.hint(),
             Hints::Only(_) => Some(self.leaseholder.load(Ordering::SeqCst)),
         };
-        let answer = Answer {
-            version: WIRE_VERSION,
-            now: self.store.hlc().last().0,
-            outcome: Some(Outcome::NotLeaseholder(NotLeaseholder { leaseholder, was_begun: false })),
-            ..Answer::default()
-        };
-        answer.encode_to_vec().into()
+        refusal(&self.store, leaseholder)
     }
 
     /// Sends a request until it is answered, or in vain for too long. `step`: which step it is. It stays one of its gateway,
@@ -386,6 +403,7 @@ impl RemoteLeaseholder {
                         }
                     }
                     Ok(Reply { outcome: Outcome::NoSession(_), .. }) => return Err(Failed::NoSession),
+                    Ok(Reply { outcome: Outcome::Elsewhere(_), .. }) => return Err(Failed::Elsewhere),
                     Ok(Reply { outcome: Outcome::Failed(failure), .. }) => {
                         return Err(Failed::With(failure.into()));
                     }
@@ -454,7 +472,7 @@ impl RemoteLeaseholder {
 
     fn encode(&self, request: &mut Request, gateway: Gateway) -> Bytes {
         request.version = WIRE_VERSION;
-        request.range = FIRST_RANGE;
+        request.range = self.captain;
         request.gateway = gateway;
         // In this order: what is announced later is newer.
         request.announcement = 1 + self.announcements.fetch_add(1, Ordering::SeqCst);
@@ -503,6 +521,17 @@ fn request_of(txn: Option<TxnRef>, body: Body) -> Request {
     Request { txn, body: Some(body), ..Request::default() }
 }
 
+/// The answer where there is no leaseholder; `leaseholder`: who has the lease, as far as is known.
+pub fn refusal(store: &Store, leaseholder: Option<NodeId>) -> Bytes {
+    let answer = Answer {
+        version: WIRE_VERSION,
+        now: store.hlc().last().0,
+        outcome: Some(Outcome::NotLeaseholder(NotLeaseholder { leaseholder, was_begun: false })),
+        ..Answer::default()
+    };
+    answer.encode_to_vec().into()
+}
+
 /// A node's clock shows what no clock within its limits can.
 pub fn clock_too_far_ahead() -> TxnError {
     TxnError::Unavailable("the clock of another node is further ahead than clocks may be".into())
@@ -524,6 +553,18 @@ async fn announce(link: Weak<RemoteLeaseholder>) {
     }
 }
 
+/// What a leaseholder says of a commit.
+pub enum Asked {
+    /// It has taken effect.
+    Committed(Timestamp),
+    /// It has not, and will not.
+    Refused,
+    /// Its keys are another crew's by now, whose leaseholder knows.
+    Elsewhere,
+    /// It does not say.
+    Unknown,
+}
+
 /// A transaction's session at the leaseholder, as its gateway sees it.
 pub struct RemoteSession {
     /// The leaseholder.
@@ -534,14 +575,17 @@ pub struct RemoteSession {
     is_over: bool,
     /// The leaseholder does not know it any more.
     is_lost: bool,
+    /// The transaction has committed elsewhere then.
+    committed: Timestamp,
 }
 
 impl RemoteSession {
     /// A session that the first step will begin.
     pub fn new(link: Arc<RemoteLeaseholder>, session: u64, lock_timeout: Option<Duration>) -> RemoteSession {
         let txn = TxnRef { number: 0, step: 0, session, lock_timeout: None, lease: 0 };
+        let gateway = Gateway::default();
         let mut session =
-            RemoteSession { link, gateway: Gateway::default(), txn, is_over: false, is_lost: false };
+            RemoteSession { link, gateway, txn, is_over: false, is_lost: false, committed: Timestamp::ZERO };
         session.set_lock_timeout(lock_timeout);
         session
     }
@@ -585,26 +629,27 @@ impl RemoteSession {
         Ok(taken?)
     }
 
-    /// Takes the last step, a commit. `None`: the leaseholder refused to begin the session with it, because it was made
-    /// for an earlier lease. Nothing of it is committed, and it may be tried again under this one.
-    pub async fn commit(&mut self, body: Body, cancel: &CancelToken) -> Result<Option<Timestamp>, TxnError> {
+    /// Takes the last step, a commit. Where the leaseholder refused to begin the session with it, because it was made for an
+    /// earlier lease, it may be tried again under this one.
+    pub async fn commit(&mut self, body: Body, cancel: &CancelToken) -> Result<Asked, TxnError> {
         let is_commit = matches!(body, Body::Commit(_));
         let reply = self.take_step(body, None, None, cancel).await;
         let is_over = match &reply {
             Ok(_) | Err(Failed::NoSession) => true,
-            Err(Failed::With(_)) => !leaves_session(self.txn, is_commit),
+            Err(Failed::With(_) | Failed::Elsewhere) => !leaves_session(self.txn, is_commit),
             Err(_) => false,
         };
         if is_over {
             self.over();
         }
         match reply {
-            Ok(Reply { outcome: Outcome::Committed(ts), .. }) => Ok(Some(Timestamp(ts))),
+            Ok(Reply { outcome: Outcome::Committed(ts), .. }) => Ok(Asked::Committed(Timestamp(ts))),
             Err(Failed::NoSession) if self.txn.step == 1 => {
                 self.txn = TxnRef { number: 0, step: 0, ..self.txn };
                 self.is_over = false;
-                Ok(None)
+                Ok(Asked::Refused)
             }
+            Err(Failed::Elsewhere) => Ok(Asked::Elsewhere),
             Ok(_) => Err(TxnError::Ambiguous("the answer is malformed".into())),
             Err(Failed::Unknown(reason)) => Err(TxnError::Ambiguous(reason)),
             Err(Failed::GivenUp) => Err(given_up()),
@@ -615,7 +660,7 @@ impl RemoteSession {
     /// Takes the last step, whatever it is.
     pub async fn last_step(&mut self, body: Body, cancel: &CancelToken) -> Result<Reply, TxnError> {
         let reply = self.take_step(body, None, None, cancel).await;
-        if matches!(reply, Ok(_) | Err(Failed::With(_) | Failed::NoSession)) {
+        if matches!(reply, Ok(_) | Err(Failed::With(_) | Failed::NoSession | Failed::Elsewhere)) {
             self.over();
         }
         reply.map_err(TxnError::from)
@@ -624,7 +669,13 @@ impl RemoteSession {
     /// Takes the last step, without a commit; what was seen under locks is confirmed at `confirm_at`,
     /// unless that is zero.
     pub async fn end(&mut self, confirm_at: Timestamp, cancel: &CancelToken) -> Result<(), TxnError> {
-        self.last_step(Body::End(End { confirm_at: confirm_at.0 }), cancel).await.map(|_| ())
+        let end = End { confirm_at: confirm_at.0, committed: 0 };
+        self.last_step(Body::End(end), cancel).await.map(|_| ())
+    }
+
+    /// The transaction has committed elsewhere: what was settled here takes effect when the session ends.
+    pub fn has_committed(&mut self, at: Timestamp) {
+        self.committed = at;
     }
 
     async fn take_step(
@@ -644,7 +695,7 @@ impl RemoteSession {
         let Cancel { number, step } = Cancel { number: self.txn.number, step: self.txn.step };
         let expected = expected.map(WatchRef::from);
         // There is nothing in it that could be canceled.
-        let is_end = matches!(body, Body::End(End { confirm_at: 0 }));
+        let is_end = matches!(body, Body::End(End { confirm_at: 0, .. }));
         let request = Request { expected, objects, ..request_of(Some(self.txn), body) };
         let taken = SentStep::of(self.gateway, self.txn, &request);
         if taken.binds || taken.laid.is_some() {
@@ -683,10 +734,11 @@ impl RemoteSession {
         }
         self.over();
         let link = Arc::clone(&self.link);
-        let (gateway, txn) = (self.gateway, TxnRef { step: self.txn.step + 1, ..self.txn });
+        let (gateway, committed) = (self.gateway, self.committed.0);
+        let txn = TxnRef { step: self.txn.step + 1, ..self.txn };
         let task = async move {
             // Its number is announced as ended, so this is in vain only while older ones are open.
-            let end = request_of(Some(txn), Body::End(End { confirm_at: 0 }));
+            let end = request_of(Some(txn), Body::End(End { confirm_at: 0, committed }));
             let step = SentStep::of(gateway, txn, &end);
             while let Err(Failed::NotSent(_) | Failed::Unknown(_)) = link.call(Some(&step), end.clone()).await
             {

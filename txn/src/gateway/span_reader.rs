@@ -61,6 +61,9 @@ impl Txn {
         if has_written || self.remembers_looks {
             return Ok(None);
         }
+        if self.turn_to_scan(scan)?.is_some_and(|part| part != *scan) {
+            return Ok(None);
+        }
         let Some(source) = self.source_of(scan).await? else { return Ok(None) };
         let read_ts = self.read_ts;
         self.statement_has_read = true;

@@ -15,19 +15,21 @@ use cairn_kv::mvcc::{RowVisitor, SeqNum};
 use super::buffer::{Entry, Points as SeenPoints, WriteBuffer};
 use super::follower::Near;
 use super::held_locks::{HeldLocks, Released, Seen};
-use super::participant::{Asking, LockedPoint, Point, Shown, Terms, Writes, add_released, is_written_out};
+use super::participant::{
+    Asking, LockedPoint, Point, Settling, Shown, Terms, Writes, add_released, is_written_out,
+};
 use super::read_set::ReadSet;
-use super::remote::{RemoteLeaseholder, RemoteSession, Reply};
-use crate::leaseholder::commit::changed_leaseholder;
+use super::remote::{Asked, RemoteLeaseholder, RemoteSession, Reply};
+use crate::leaseholder::commit::{TxnIdentity, changed_leaseholder};
 use crate::leaseholder::lock::Wanted;
 use crate::leaseholder::read::{CHUNK_ROWS, Row, merge, own_write};
 use crate::leaseholder::slot::{KeyHash, Stamp};
 use crate::leaseholder::watched::Watch;
 use crate::wire::convert::{flatten, malformed, pieces};
 use crate::wire::{
-    Body, Chunk, Commit, CommitIntents, Draw, FoundPoint, Level, Lock, LockSome, Locked, LockedOne,
-    LockedSome, ObjectLock, Objects, Outcome, OwnView, Points, ReadLocked, Reads, Refresh, Release,
-    ReleasedLock, Rows, Span, Stage, Stamps, WatchRef, Write, WriteIntents,
+    Body, Chunk, Commit, CommitIntents, Decide, Draw, FoundPoint, Level, Lock, LockSome, Locked, LockedOne,
+    LockedSome, ObjectLock, Objects, Outcome, OwnView, Points, Prepare, ReadLocked, Reads, Refresh, Release,
+    ReleasedLock, Rows, Settle, Span, Stage, Stamps, WatchRef, Write, WriteIntents,
 };
 use crate::{LockStrength, Scan, Txn, TxnError, TxnOptions};
 
@@ -64,6 +66,8 @@ pub(crate) struct There {
     flushes: u64,
     /// Objects to be locked with the next step.
     later: Option<LockedLater>,
+    /// A commit over several crews is under way, with all that was read here.
+    has_prepared: bool,
 }
 
 /// Objects that a transaction has not locked yet.
@@ -109,6 +113,7 @@ impl There {
             locked: None,
             flushes: 0,
             later: None,
+            has_prepared: false,
         }
     }
 
@@ -626,22 +631,34 @@ impl There {
         writes: Writes,
     ) -> Result<Timestamp, TxnError> {
         let reads = self.stage_reads(asking, locks, reads).await?;
-        let mut commit = Commit {
-            identity: (&writes.identity).into(),
-            level: Level::from(asking.options.isolation).into(),
-            read_ts: writes.read_ts.0,
-            writes: writes.keys.iter().map(|write| Write::new(&write.key, &write.values, true)).collect(),
-            absent: writes.absent,
-            reads,
-            lease: self.link().newest_lease(),
-        };
-        let cancel = &asking.options.cancel;
-        if let Some(ts) = self.session.commit(Body::Commit(commit.clone()), cancel).await? {
-            return Ok(ts);
-        }
-        // With the answer the lease became known.
+        let mut commit = commit_of(asking, &writes, reads);
         commit.lease = self.link().newest_lease();
-        self.session.commit(Body::Commit(commit), cancel).await?.ok_or_else(changed_leaseholder)
+        let cancel = &asking.options.cancel;
+        let mut asked = self.session.commit(Body::Commit(commit.clone()), cancel).await?;
+        if matches!(asked, Asked::Refused) {
+            // With the answer the lease became known.
+            commit.lease = self.link().newest_lease();
+            asked = self.session.commit(Body::Commit(commit), cancel).await?;
+        }
+        self.decided(asking, &writes.identity, asked).await
+    }
+
+    /// What has come of a commit, whoever has its keys by now.
+    async fn decided(
+        &self,
+        asking: &Asking<'_>,
+        identity: &TxnIdentity,
+        asked: Asked,
+    ) -> Result<Timestamp, TxnError> {
+        match asked {
+            Asked::Committed(ts) => Ok(ts),
+            Asked::Refused => Err(changed_leaseholder()),
+            Asked::Elsewhere | Asked::Unknown => {
+                let reason = "its keys have another leaseholder";
+                // The lease that it was sent under is over: every one with which they were since is later.
+                asking.db.find_commit(identity, None, reason.into(), &asking.options.cancel).await
+            }
+        }
     }
 
     pub(super) async fn commit_intents(
@@ -660,8 +677,72 @@ impl There {
             ignored: flatten(&intents.ignored),
             reads,
         };
-        let committed = self.session.commit(Body::CommitIntents(commit), &asking.options.cancel).await?;
-        committed.ok_or_else(changed_leaseholder)
+        let asked = self.session.commit(Body::CommitIntents(commit), &asking.options.cancel).await?;
+        self.decided(asking, &intents.identity, asked).await
+    }
+
+    pub(super) async fn prepare(
+        &mut self,
+        asking: &Asking<'_>,
+        locks: &mut HeldLocks,
+        reads: &ReadSet,
+        writes: Writes,
+        waits: bool,
+    ) -> Result<Option<Timestamp>, TxnError> {
+        let reads = self.stage_reads(asking, locks, reads).await?;
+        let commit = commit_of(asking, &writes, reads);
+        let reply = self.step(asking, locks, Body::Prepare(Prepare { commit, waits })).await?;
+        match reply.outcome {
+            Outcome::Prepared(0) => Ok(None),
+            Outcome::Prepared(ts) => {
+                self.has_prepared = true;
+                Ok(Some(Timestamp(ts)))
+            }
+            _ => Err(malformed()),
+        }
+    }
+
+    pub(super) async fn settle(
+        &mut self,
+        asking: &Asking<'_>,
+        locks: &mut HeldLocks,
+        reads: &ReadSet,
+        settling: Settling,
+    ) -> Result<(), TxnError> {
+        let Settling { read_ts, commit_ts, lays } = settling;
+        let reads =
+            if self.has_prepared { Reads::default() } else { self.stage_reads(asking, locks, reads).await? };
+        let settle = Settle {
+            level: Level::from(asking.options.isolation).into(),
+            read_ts: read_ts.0,
+            commit_ts: commit_ts.0,
+            reads,
+            lays,
+        };
+        self.step(asking, locks, Body::Settle(settle)).await.map(|_| ())
+    }
+
+    pub(super) async fn decide(
+        &mut self,
+        asking: &Asking<'_>,
+        identity: &TxnIdentity,
+        elsewhere: Vec<(Bytes, Bytes)>,
+    ) -> Result<Timestamp, TxnError> {
+        let elsewhere = elsewhere.into_iter().map(|(start, end)| Span { start, end }).collect();
+        let decide = Decide { identity: identity.into(), elsewhere };
+        let asked = self.session.commit(Body::Decide(decide), &asking.options.cancel).await?;
+        self.decided(asking, identity, asked).await
+    }
+
+    pub(super) async fn give_up_prepared(&mut self, asking: &Asking<'_>, locks: &mut HeldLocks) {
+        if std::mem::take(&mut self.has_prepared) && self.session.is_open() {
+            // Any step but those of the commit does. Where it fails, so does all that could follow.
+            let _ = self.step_as_planned(asking, locks, nothing(), None).await;
+        }
+    }
+
+    pub(super) fn has_committed(&mut self, at: Timestamp) {
+        self.session.has_committed(at);
     }
 
     /// Ends the session without a commit, if there is one.
@@ -686,6 +767,19 @@ fn not_held(locks: &HeldLocks, mut wanted: Vec<(Bytes, LockStrength)>) -> Vec<(B
     wanted
 }
 
+/// Writes as they are sent.
+fn commit_of(asking: &Asking<'_>, writes: &Writes, reads: Reads) -> Commit {
+    Commit {
+        identity: (&writes.identity).into(),
+        level: Level::from(asking.options.isolation).into(),
+        read_ts: writes.read_ts.0,
+        writes: writes.keys.iter().map(|write| Write::new(&write.key, &write.values, true)).collect(),
+        absent: writes.absent,
+        reads,
+        lease: 0,
+    }
+}
+
 /// A step that does nothing by itself.
 fn nothing() -> Body {
     Body::Stage(Stage { reads: Reads::default() })
@@ -697,9 +791,9 @@ fn own_view(asking: &Asking<'_>, seq: SeqNum) -> Option<OwnView> {
 }
 
 impl Txn {
-    /// Whether its leaseholder is on another node.
+    /// Whether its leaseholder is on another node, and there is no other one.
     pub fn asks_elsewhere(&self) -> bool {
-        self.participant.is_there()
+        self.participant.is_there() && !self.db.is_apart()
     }
 
     /// Has objects locked with the next step at the leaseholder, which is on another node: what is done then was

@@ -6,6 +6,7 @@ use cairn_kv::Timestamp;
 
 use super::intent_holder::{IntentHolder, Until};
 use super::latch::{LatchSet, Standing};
+use super::refresh::changed;
 use super::slot::{KeyHash, Stamp};
 use super::{Leaseholder, Own};
 use crate::{CancelToken, TxnError};
@@ -79,15 +80,31 @@ impl Leaseholder {
         ts: Timestamp,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
+        self.wait_as(Own::default(), obstacle, ts, cancel).await
+    }
+
+    /// The same for `own`, which may have latches itself.
+    pub(super) async fn wait_as(
+        &self,
+        own: Own<'_>,
+        obstacle: Obstacle,
+        ts: Timestamp,
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        // With the same timestamp each could wait for the other.
+        let is_even = |other: Timestamp| own.crosses && other == ts;
         match obstacle {
             Obstacle::Latch(set) => loop {
+                let held_at = set.held_at();
                 match set.standing(ts) {
                     Standing::Clear => return Ok(()),
                     Standing::Choosing => self.store.env().runtime.yield_now().await,
                     Standing::Poisoned => return Err(self.outcome_unknown()),
-                    Standing::InTheWay => self.unless_over(cancel, set.released()).await?,
+                    Standing::InTheWay if is_even(held_at) => return Err(changed(b"")),
+                    Standing::InTheWay => self.unless_over(cancel, set.leaves(held_at)).await?,
                 }
             },
+            Obstacle::Commit(holder, _) if is_even(holder.commits_at()) => Err(changed(b"")),
             Obstacle::Commit(holder, until) => {
                 self.unless_over(cancel, holder.has_come(until)).await?;
                 if holder.is_lost() { Err(self.outcome_unknown()) } else { Ok(()) }

@@ -17,6 +17,8 @@
 //!
 //! A transaction that reads at `read_ts` and commits there has nothing to refresh: this is what
 //! locking reads aim at, which move the snapshot past what they find.
+//!
+//! Where other leaseholders take part, the same steps are taken apart: [`super::prepared`].
 
 use std::sync::Arc;
 
@@ -61,6 +63,7 @@ pub struct TxnIdentity {
 }
 
 /// A key to write.
+#[derive(Clone)]
 pub struct KeyWrite {
     /// The key.
     pub key: Bytes,
@@ -100,6 +103,20 @@ pub struct CommitRequest<'a> {
     pub answers_first: bool,
 }
 
+/// What decides about the timestamp of latched writes, beside themselves.
+pub(super) struct Choice<'a> {
+    /// The node of the transaction's gateway.
+    pub(super) node: NodeId,
+    /// Its isolation level.
+    pub(super) isolation: Isolation,
+    /// Where it read.
+    pub(super) read_ts: Timestamp,
+    /// None of the keys may exist.
+    pub(super) absent: bool,
+    /// What it read.
+    pub(super) reads: &'a ReadSet,
+}
+
 /// A transaction that has committed.
 pub struct Committed {
     /// When.
@@ -117,45 +134,11 @@ impl Leaseholder {
         // The locks taken on the way go behind the latches.
         let (mut latch, taken) = self.latch_for_write(who, None, &mut writes, patience).await?;
         latch.keep_secret();
-        let (first, last) = (&writes[0].key, &writes.last().expect("a commit writes").key);
-        let is_watched = latch.watch(self.watched.begin(node, first, last));
-        let is_followed = latch.follow(self.followed.begin(first, last));
-        let own = Own { latch: Some(&latch), holder: None };
-        let serializable = isolation == Isolation::Serializable;
-        self.validate_writes(&writes, isolation, read_ts, None)?;
-        if absent
-            && !self.faults.blind_bulk
-            && let Some(existing) = self.see_committed(&mut writes)?.iter().position(|exists| *exists)
-        {
-            self.confirm_newest(patience.cancel).await?;
-            return Err(TxnError::Exists { key: writes[existing].key.clone() });
-        }
-        if serializable {
-            self.validate_written_reads(&writes, reads, read_ts)?;
-        }
-        let mut superseded = None;
-        // What foreign keys rest on may be newer than the snapshot.
-        if serializable && !is_watched && !is_followed && reads.has_no_references() {
-            if !reads.is_empty() {
-                self.see_blind_writes(&mut writes)?;
-            }
-            // A write that is still blind says nothing of the version below it: only now is surely above that.
-            let versions = writes.iter().map(|write| write.seen.as_ref().map(|seen| seen.ts));
-            superseded = versions.reduce(|a, b| Some(a?.max(b?))).expect("a commit writes");
-        }
-        let commit_ts = self.choose_timestamp(&latch, read_ts, superseded).await?;
-        for lock in locks {
-            if let Some(seen) = &lock.seen
-                && find(&writes, &lock.key).is_none()
-            {
-                self.confirm_lock(lock, seen, commit_ts)?;
-            }
-        }
-        if serializable && commit_ts > read_ts {
-            let written = |key: &[u8]| find(&writes, key).is_some();
-            self.refresh(reads, (read_ts, commit_ts), own, patience.cancel, written).await?;
-        }
-        self.confirm_references(reads, commit_ts, own, patience.cancel).await?;
+        let choice = Choice { node, isolation, read_ts, absent, reads };
+        let commit_ts = self.validate_and_choose(&mut latch, &mut writes, choice, patience.cancel).await?;
+        let own = Own { latch: Some(latch.set()), ..Own::default() };
+        let moves = (isolation == Isolation::Serializable).then_some(read_ts);
+        self.confirm(&writes, locks, reads, (moves, commit_ts), own, patience.cancel).await?;
         if !self.faults.forget_writes {
             writes.iter().for_each(|write| self.last_writes.wrote(&write.key, commit_ts));
         }
@@ -171,6 +154,68 @@ impl Leaseholder {
             })
         });
         Ok(Committed { ts: commit_ts, rest })
+    }
+
+    /// Steps 2 and 3.
+    pub(super) async fn validate_and_choose(
+        &self,
+        latch: &mut LatchGuard,
+        writes: &mut [KeyWrite],
+        choice: Choice<'_>,
+        cancel: &CancelToken,
+    ) -> Result<Timestamp, TxnError> {
+        let Choice { node, isolation, read_ts, absent, reads } = choice;
+        let (first, last) = (&writes[0].key, &writes.last().expect("a commit writes").key);
+        let is_watched = latch.watch(self.watched.begin(node, first, last));
+        let is_followed = latch.follow(self.followed.begin(first, last));
+        let serializable = isolation == Isolation::Serializable;
+        self.validate_writes(writes, isolation, read_ts, None)?;
+        if absent
+            && !self.faults.blind_bulk
+            && let Some(existing) = self.see_committed(writes)?.iter().position(|exists| *exists)
+        {
+            self.confirm_newest(cancel).await?;
+            return Err(TxnError::Exists { key: writes[existing].key.clone() });
+        }
+        if serializable {
+            self.validate_written_reads(writes, reads, read_ts)?;
+        }
+        let mut superseded = None;
+        // What foreign keys rest on may be newer than the snapshot.
+        if serializable && !is_watched && !is_followed && reads.has_no_references() {
+            if !reads.is_empty() {
+                self.see_blind_writes(writes)?;
+            }
+            // A write that is still blind says nothing of the version below it: only now is surely above that.
+            let versions = writes.iter().map(|write| write.seen.as_ref().map(|seen| seen.ts));
+            superseded = versions.reduce(|a, b| Some(a?.max(b?))).expect("a commit writes");
+        }
+        self.choose_timestamp(latch, read_ts, superseded).await
+    }
+
+    /// Step 4, and the same for what was seen under locks and what foreign keys rest on. `moves`: what was read then has to be
+    /// true at `commit_ts`, too.
+    pub(super) async fn confirm(
+        &self,
+        writes: &[KeyWrite],
+        locks: std::slice::Iter<'_, HeldLock>,
+        reads: &mut ReadSet,
+        (moves, commit_ts): (Option<Timestamp>, Timestamp),
+        own: Own<'_>,
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        for lock in locks {
+            if let Some(seen) = &lock.seen
+                && find(writes, &lock.key).is_none()
+            {
+                self.confirm_lock(lock, seen, commit_ts)?;
+            }
+        }
+        if let Some(read_ts) = moves.filter(|read_ts| commit_ts > *read_ts) {
+            let written = |key: &[u8]| find(writes, key).is_some();
+            self.refresh(reads, (read_ts, commit_ts), own, cancel, written).await?;
+        }
+        self.confirm_references(reads, commit_ts, own, cancel).await
     }
 
     /// Confirms what was seen under locks on keys that are not written, at `ts`: nobody has changed
@@ -227,22 +272,41 @@ impl Leaseholder {
                     continue;
                 }
             };
-            let mut in_the_way = None;
-            for (index, write) in writes.iter().enumerate().filter(|(_, write)| !write.locked) {
-                let strength = needed_for(&write.values);
-                if self.locks.is_held_against(who.owner, &write.key, write.hash, strength)
-                    || self.intent_of_other(&write.key, own)?.is_some()
-                {
-                    in_the_way = Some(index);
-                    break;
-                }
-            }
-            let Some(index) = in_the_way else { return Ok((latch, taken)) };
+            let Some(index) = self.held_by_other(who, own, writes)? else { return Ok((latch, taken)) };
             keys = latch.keys().to_vec();
             drop(latch);
             let write = &mut writes[index];
             taken.extend(Box::pin(self.lock_write(who, own, write, patience)).await?);
         }
+    }
+
+    /// The same without waiting for anybody; `None`: that cannot be done now.
+    pub(super) fn latch_at_once(
+        &self,
+        who: Requester,
+        writes: &[KeyWrite],
+    ) -> Result<Option<LatchGuard>, TxnError> {
+        let keys = writes.iter().map(|write| (write.key.clone(), write.hash)).collect();
+        let Ok(latch) = self.latches.try_acquire(keys) else { return Ok(None) };
+        Ok(self.held_by_other(who, None, writes)?.is_none().then_some(latch))
+    }
+
+    /// The first of some latched writes whose key another transaction has, though this one has not locked it.
+    fn held_by_other(
+        &self,
+        who: Requester,
+        own: Option<&Arc<IntentHolder>>,
+        writes: &[KeyWrite],
+    ) -> Result<Option<usize>, TxnError> {
+        for (index, write) in writes.iter().enumerate().filter(|(_, write)| !write.locked) {
+            let strength = needed_for(&write.values);
+            if self.locks.is_held_against(who.owner, &write.key, write.hash, strength)
+                || self.intent_of_other(&write.key, own)?.is_some()
+            {
+                return Ok(Some(index));
+            }
+        }
+        Ok(None)
     }
 
     /// Locks a key for as long as its write is under way.
@@ -367,7 +431,12 @@ impl Leaseholder {
             && self.store.ranges().find(key).is_some_and(|range| range.range != FIRST_RANGE)
     }
 
-    fn evaluate(&self, writes: Vec<KeyWrite>, identity: &TxnIdentity, commit_ts: Timestamp) -> Effects {
+    pub(super) fn evaluate(
+        &self,
+        writes: Vec<KeyWrite>,
+        identity: &TxnIdentity,
+        commit_ts: Timestamp,
+    ) -> Effects {
         let trusted = !self.faults.no_validation;
         let writes = writes.into_iter().map(|write| {
             assert!(

@@ -68,7 +68,7 @@ impl Leaseholder {
             }
             self.store.now().await.map_err(no_timestamp)?;
         };
-        let own = Own { latch: None, holder: Some(holder) };
+        let own = Own { holder: Some(holder), ..Own::default() };
         self.confirm_locks(locks, commit_ts, patience.cancel).await?;
         if isolation == Isolation::Serializable {
             self.refresh(reads, (read_ts, commit_ts), own, patience.cancel, |_| false).await?;

@@ -169,6 +169,14 @@ impl IntentHolder {
         Some(commit_ts)
     }
 
+    /// The timestamp at which it is about to commit; zero: it is not.
+    pub fn commits_at(&self) -> Timestamp {
+        match *self.status.lock() {
+            Status::Committing(commit_ts) => commit_ts,
+            _ => Timestamp::ZERO,
+        }
+    }
+
     /// Its intents may lie anywhere between its bounds, widened to these keys.
     pub fn widen(&self, first: &Bytes, last: &Bytes) {
         let mut bounds = self.bounds.write();

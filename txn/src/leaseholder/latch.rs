@@ -43,6 +43,9 @@
 //! last one, against other writers only. Readers need not know: what is laid commits above a timestamp that is drawn later
 //! than any of theirs, or they push it ([`super::intent_holder`]).
 //!
+//! A commit over several crews holds latches at several leaseholders, at first each at a timestamp of its own, then all at the
+//! greatest ([`LatchSet::raise`]). Who waits for it looks again then: [`super::prepared`] says why nobody waits in a circle.
+//!
 //! A set whose outcome is unknown is *poisoned* and never released: reads that would have to know
 //! fail until the lease changes.
 
@@ -156,11 +159,34 @@ impl LatchSet {
         }
     }
 
+    /// The timestamp at which it is held, if it is.
+    pub fn held_at(&self) -> Timestamp {
+        match self.phase.load(Ordering::SeqCst) {
+            LATCHED | CHOOSING => Timestamp::ZERO,
+            ts => Timestamp(ts),
+        }
+    }
+
+    /// Is held at `ts` from now on, which is above where it was held: readers in between need not wait any more.
+    pub fn raise(&self, ts: Timestamp) {
+        self.phase.fetch_max(ts.0, Ordering::SeqCst);
+        self.notify.notify_waiters();
+    }
+
     /// Completes when released or poisoned.
     pub async fn released(&self) {
+        self.released_or(|| false).await;
+    }
+
+    /// The same, or when it is held at another timestamp than `ts`.
+    pub async fn leaves(&self, ts: Timestamp) {
+        self.released_or(|| self.held_at() != ts).await;
+    }
+
+    async fn released_or(&self, is_enough: impl Fn() -> bool) {
         loop {
             let notified = self.notify.notified();
-            if self.released.load(Ordering::SeqCst) || self.poisoned.load(Ordering::SeqCst) {
+            if self.released.load(Ordering::SeqCst) || self.poisoned.load(Ordering::SeqCst) || is_enough() {
                 return;
             }
             notified.await;
@@ -253,7 +279,7 @@ impl Latches {
         &self,
         key: &[u8],
         read_ts: Timestamp,
-        own: Option<&LatchGuard>,
+        own: Option<&Arc<LatchSet>>,
     ) -> Option<Arc<LatchSet>> {
         self.find(read_ts, own, |set| set.contains(key))
     }
@@ -264,7 +290,7 @@ impl Latches {
         start: &[u8],
         end: &[u8],
         read_ts: Timestamp,
-        own: Option<&LatchGuard>,
+        own: Option<&Arc<LatchSet>>,
     ) -> Option<Arc<LatchSet>> {
         self.find(read_ts, own, |set| set.overlaps(start, end))
     }
@@ -295,12 +321,12 @@ impl Latches {
     fn find(
         &self,
         read_ts: Timestamp,
-        own: Option<&LatchGuard>,
+        own: Option<&Arc<LatchSet>>,
         concerns: impl Fn(&LatchSet) -> bool,
     ) -> Option<Arc<LatchSet>> {
         let active = self.active.lock();
         let found = active.iter().find(|set| {
-            !own.is_some_and(|own| Arc::ptr_eq(&own.set, set))
+            !own.is_some_and(|own| Arc::ptr_eq(own, set))
                 && set.standing(read_ts) != Standing::Clear
                 && concerns(set)
         });
@@ -360,6 +386,11 @@ impl LatchGuard {
         }
     }
 
+    /// What is held.
+    pub fn set(&self) -> &Arc<LatchSet> {
+        &self.set
+    }
+
     /// The latched keys.
     pub fn keys(&self) -> &[HashedKey] {
         &self.set.keys
@@ -415,6 +446,9 @@ impl Drop for LatchGuard {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
     use super::*;
 
     fn keys(names: &[&'static str]) -> Vec<HashedKey> {
@@ -442,13 +476,30 @@ mod tests {
         assert!(latches.in_the_way_of_point(b"b", Timestamp(50), None).is_none());
         let other = latches.in_the_way_of_point(b"b", Timestamp(51), None).expect("held below");
         assert_eq!(other.standing(Timestamp(51)), Standing::InTheWay);
-        assert!(latches.in_the_way_of_point(b"b", Timestamp(51), Some(&guard)).is_none());
+        assert!(latches.in_the_way_of_point(b"b", Timestamp(51), Some(guard.set())).is_none());
         assert!(latches.in_the_way_of_point(b"c", Timestamp(60), None).is_none());
         assert!(latches.in_the_way_of_span(b"c", b"d", Timestamp(60), None).is_none());
         assert!(latches.in_the_way_of_span(b"c", b"", Timestamp(60), None).is_some());
         drop(guard);
         assert_eq!(other.standing(Timestamp(51)), Standing::Clear);
         assert!(!slots.has_writer(KeyHash::of(b"b")));
+    }
+
+    #[test]
+    fn who_is_held_higher_lets_readers_pass() {
+        let latches = latches(&Arc::default());
+        let guard = latches.try_acquire(keys(&["a"])).ok().expect("free");
+        guard.choose(|| Some(Timestamp(10)));
+        let set = latches.in_the_way_of_point(b"a", Timestamp(15), None).expect("held below");
+        let mut context = Context::from_waker(Waker::noop());
+        let mut waits = pin!(set.leaves(Timestamp(10)));
+        assert!(waits.as_mut().poll(&mut context).is_pending());
+        guard.set().raise(Timestamp(20));
+        assert!(waits.poll(&mut context).is_ready());
+        assert_eq!(
+            (set.standing(Timestamp(15)), set.standing(Timestamp(20))),
+            (Standing::Clear, Standing::InTheWay)
+        );
     }
 
     #[test]

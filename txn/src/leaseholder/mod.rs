@@ -16,9 +16,10 @@
 //! - [`tenure`], [`resume`]: from when to when all of this holds, and what outlives it
 //! - [`watched`], [`followed`]: commits that gateways want to know of
 //! - [`ranges`]: commands and commits over several ranges
+//! - [`keys`], [`prepared`]: where there are several crews, whose keys are whose, and commits over them
 //!
 //! The local gateway calls it as functions on plain arguments ([`crate::wire`] tells of the others). All that is here is
-//! there once a node, and belongs to user keys, whatever ranges they lie in.
+//! there once a crew, and belongs to user keys, whatever ranges they lie in.
 
 pub mod admit;
 pub mod commit;
@@ -26,12 +27,14 @@ pub mod commit_intents;
 pub mod committers;
 pub mod followed;
 pub mod intent_holder;
+pub mod keys;
 pub mod last_write;
 pub mod latch;
 pub mod live;
 pub mod load;
 pub mod lock;
 pub mod lock_table;
+pub mod prepared;
 pub mod propose;
 mod ranges;
 pub mod read;
@@ -51,29 +54,31 @@ pub mod watched;
 pub mod write_blocks;
 pub mod write_intents;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_kv::Timestamp;
 use cairn_kv::engine::Engine;
 use cairn_kv::mvcc::Gaps;
-use cairn_raft::{Lease, Store};
+use cairn_raft::{Lease, RangeId, Store};
 use parking_lot::Mutex;
 
 use self::committers::Committers;
 use self::followed::Followed;
 use self::intent_holder::{IntentHolder, IntentHolders};
+use self::keys::Keys;
 use self::last_write::LastWrites;
-use self::latch::{LatchGuard, Latches};
+use self::latch::{LatchSet, Latches};
 use self::live::LiveTxns;
 use self::lock_table::{LockTable, Owner};
+use self::prepared::AllPrepared;
 use self::session::Gateways;
 use self::slot::Slots;
 use self::timestamp_cache::TimestampCache;
 use self::watched::Watched;
 use crate::garbage::Sweeps;
-use crate::{CancelToken, DbConfig, Faults, TxnError};
+use crate::{CancelToken, Db, Faults, TxnError};
 
 /// What a leaseholder knows in memory.
 pub struct Leaseholder {
@@ -101,8 +106,18 @@ pub struct Leaseholder {
     resolve_lag: Duration,
     /// Mistakes planted by tests.
     pub faults: Faults,
+    /// The range whose lease it has: that stands for its crew.
+    pub(crate) captain: RangeId,
     /// The lease that all of this is gathered under.
     pub(crate) lease: Lease,
+    /// The crew's; none: all.
+    keys: Option<Keys>,
+    /// Commits over several crews.
+    pub prepared: AllPrepared,
+    /// No transaction may begin to lay intents: a range is about to be split apart.
+    holds_intents_off: AtomicBool,
+    /// The way to other crews' leaseholders.
+    db: Weak<Db>,
     /// Set when that is over.
     ended: CancelToken,
     /// Commits into the watched span.
@@ -124,14 +139,18 @@ pub struct Leaseholder {
 #[derive(Clone, Copy, Default)]
 pub struct Own<'a> {
     /// Its latches.
-    pub latch: Option<&'a LatchGuard>,
+    pub latch: Option<&'a Arc<LatchSet>>,
     /// Its intents.
     pub holder: Option<&'a Arc<IntentHolder>>,
+    /// It has latches of other leaseholders, too ([`prepared`]).
+    pub crosses: bool,
 }
 
 impl Leaseholder {
-    /// Begins under `lease`.
-    pub fn new(store: Arc<Store>, lease: Lease, config: &DbConfig) -> Leaseholder {
+    /// Begins under `lease`, which is the captain's.
+    pub fn new(db: &Arc<Db>, captain: RangeId, lease: Lease) -> Leaseholder {
+        let (store, config) = (Arc::clone(db.store()), &db.config);
+        let keys = if store.is_split() { Keys::of(&store.ranges(), captain, &config.objects) } else { None };
         let thresholds = store.thresholds();
         let floor = lease.start.max(thresholds.tombstone).max(thresholds.gc);
         let slots = Arc::new(Slots::default());
@@ -149,7 +168,12 @@ impl Leaseholder {
             live: LiveTxns::new(thresholds.gc),
             resolve_lag: Duration::from_micros(config.resolve_lag_micros),
             faults: config.faults,
+            captain,
             lease,
+            keys,
+            prepared: AllPrepared::default(),
+            holds_intents_off: AtomicBool::new(false),
+            db: Arc::downgrade(db),
             ended: CancelToken::default(),
             watched: Watched::new(config.watched.clone(), lease.sequence, store.identity().store),
             followed: Followed::new(config.followed.clone()),

@@ -109,7 +109,7 @@ impl Leaseholder {
             return Ok(Some(under_way));
         };
         under_way.outcome = None;
-        let finished = self.settle(under_way.latch.take(), outcome)?;
+        let finished = self.end_command(under_way.latch.take(), outcome)?;
         if let Some(finished) = finished
             && is_watched
         {
@@ -120,7 +120,7 @@ impl Leaseholder {
     }
 
     /// Releases the latches as the outcome allows: at once, or when the returned channel closes.
-    fn settle(
+    fn end_command(
         self: &Arc<Leaseholder>,
         mut latch: Option<LatchGuard>,
         Replicated { outcome, left }: Replicated,
@@ -177,7 +177,7 @@ impl UnderWay {
         let outcome = self.outcome.as_mut().expect("it is under way").await;
         self.outcome = None;
         let latch = self.latch.take();
-        if let Err(error) = self.leaseholder.settle(latch, outcome) {
+        if let Err(error) = self.leaseholder.end_command(latch, outcome) {
             tracing::error!(%error, "a commit that was answered has not taken effect here");
         }
     }
@@ -189,7 +189,7 @@ impl Drop for UnderWay {
             let latch = self.latch.take();
             let leaseholder = Arc::clone(&self.leaseholder);
             let rest = async move {
-                if let Err(error) = leaseholder.settle(latch, outcome.await) {
+                if let Err(error) = leaseholder.end_command(latch, outcome.await) {
                     tracing::warn!(%error, "a command whose client is gone failed");
                 }
             };

@@ -1,12 +1,12 @@
-//! Commands where a node has several ranges.
+//! Commands where a crew has several ranges.
 //!
-//! What a leaseholder has in memory belongs to user keys, and is there once a node: a range adds its bounds, its lease and its
+//! What a leaseholder has in memory belongs to user keys, and is there once a crew: a range adds its bounds, its lease and its
 //! log, nothing else. So reads, locks and latches know of no ranges, and a split moves nothing. Only what is replicated has to
 //! go to the log of the range that has its keys. The ranges as they are known here may be older than a split; then the
 //! range refuses (R19), and the command, whose latches are held all the while, goes where its keys are now.
 //!
-//! All ranges are led by one node, and the lease of the first one stands for all ([`cairn_raft::Store::leads`]): each command names
-//! the one that it was evaluated under, and whatever range it goes to, it is void under any other.
+//! All ranges of a crew are led by one node, and the lease of its captain stands for all ([`cairn_raft::Store::leads`]): each command
+//! names the one that it was evaluated under, and whatever range it goes to, it is void under any other.
 //!
 //! # Commits over several ranges
 //!
@@ -22,23 +22,25 @@
 //! intent: whoever reads or writes one of these keys waits as for any write that is under way, and keys between them are no
 //! concern of it (R21). What a crash leaves, or a lease that is over, recovery ends by the record ([`super::recovery`]). Where the commit fails
 //! the keys stay latched until its intents are gone.
+//!
+//! Commits over several crews go the same way, with a leaseholder for each: [`super::prepared`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan};
-use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength};
+use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan, VersionWrite};
+use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength, TxnId};
 use cairn_raft::store::{FIRST_RANGE, MAX_COMMAND_BYTES};
-use cairn_raft::{Certainty, Lease, ProposeError, Ranges, Store};
+use cairn_raft::{Certainty, Lease, ProposeError, RangeId, Ranges, Store};
 use prost::Message;
 
 use super::Leaseholder;
 use super::admit::behind;
 use super::commit::TxnIdentity;
 use super::latch::LatchGuard;
-use super::record::{RECORD_FORMAT, RecordSpan, RecordStatus, TxnRecord};
+use super::record::{RecordSpan, TxnRecord};
 
 /// Why effects that were made here are taken apart without an error.
 const OWN: &str = "its own effects are well-formed";
@@ -69,6 +71,8 @@ pub(super) struct Unresolved {
     commit_ts: Timestamp,
     /// First key, and the one behind the last.
     span: (Bytes, Bytes),
+    /// Other crews have intents of it, too, and need the record.
+    is_elsewhere: bool,
 }
 
 /// Replicates and applies effects wherever their keys are. With a `commit` all or nothing of them takes effect; without one each
@@ -104,6 +108,12 @@ fn ranges_of(store: &Store) -> Result<Arc<Ranges>, ProposeError> {
     }
 }
 
+/// Whether the lease that stands for a range is this one.
+fn is_held(store: &Store, range: RangeId, lease: Lease) -> bool {
+    let captain = store.descriptor(range).map_or(FIRST_RANGE, |descriptor| descriptor.captain());
+    store.lease(captain) == Some(lease)
+}
+
 /// Proposes effects that one range has all keys of to that one; else gives them back.
 async fn propose_whole(
     store: &Store,
@@ -128,7 +138,7 @@ async fn propose_whole(
 }
 
 /// Proposes each range's part by itself; records and markers after all else, which they tell of.
-async fn propose_apart(store: &Store, lease: Lease, effects: Effects) -> Result<(), ProposeError> {
+pub(super) async fn propose_apart(store: &Store, lease: Lease, effects: Effects) -> Result<(), ProposeError> {
     let Some(mut effects) = propose_whole(store, lease, effects).await? else { return Ok(()) };
     let bytes = effects.encoded_len();
     if bytes > MAX_COMMAND_BYTES {
@@ -148,14 +158,12 @@ async fn propose_apart(store: &Store, lease: Lease, effects: Effects) -> Result<
         }
         let mut failed = None;
         let outcomes = store.propose_all(commands.clone()).await;
-        for ((.., part), outcome) in commands.into_iter().zip(outcomes) {
+        for ((range, _, part), outcome) in commands.into_iter().zip(outcomes) {
             match outcome {
                 Ok(_) => has_applied = true,
                 Err(ProposeError::Outside(refused)) => rest.push(*refused),
                 // Certainly not applied, and its range comes back: what is half done would be in everybody's way.
-                Err(ProposeError::Unavailable(_)) if store.lease(FIRST_RANGE) == Some(lease) => {
-                    rest.push(part);
-                }
+                Err(ProposeError::Unavailable(_)) if is_held(store, range, lease) => rest.push(part),
                 Err(error) => failed = Some(error),
             }
         }
@@ -176,34 +184,24 @@ async fn propose_apart(store: &Store, lease: Lease, effects: Effects) -> Result<
     Ok(())
 }
 
-/// Commits effects: by one entry where one range has all keys, else by intents and a record.
-async fn commit_over_ranges(
-    store: &Store,
-    lease: Lease,
-    identity: TxnIdentity,
-    effects: Effects,
-) -> Replicated {
-    let effects = match propose_whole(store, lease, effects).await {
-        Ok(Some(effects)) => effects,
-        outcome => return outcome.map(|_| ()).into(),
-    };
-    let Effects { writes, local: marker, .. } = effects;
-    let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
-        unreachable!("what lies in several ranges has keys")
-    };
-    let (commit_ts, span) = (Timestamp(first.ts), (first.key.clone(), Bytes::from(behind(&last.key))));
+/// Commands that lay the new values of a commit as intents.
+pub(super) fn intents(
+    identity: &TxnIdentity,
+    writes: Vec<VersionWrite>,
+) -> impl Iterator<Item = Effects> + use<> {
+    let (anchor, start_ts, txn_id) = (identity.anchor.clone(), identity.start_ts.0, identity.txn_id);
     let locks = writes.into_iter().map(|write| {
         let intent = LockValue {
             format: LOCK_FORMAT,
-            anchor: identity.anchor.clone(),
-            start_ts: identity.start_ts.0,
-            write_ts: commit_ts.0,
+            anchor: anchor.clone(),
+            start_ts,
+            write_ts: write.ts,
             seen_ts: 0,
             values: vec![ProvisionalValue { seq: 1, value: write.value }],
             fresh: write.fresh,
             block: None,
         };
-        let key = mvcc::lock_key(&write.key, Strength::Intent, &identity.txn_id);
+        let key = mvcc::lock_key(&write.key, Strength::Intent, &txn_id);
         RawWrite { key, value: Some(intent.encode_to_vec().into()) }
     });
     // Intents take more room than what they stand for.
@@ -217,21 +215,47 @@ async fn commit_over_ranges(
         bytes += len;
         commands.last_mut().expect("never empty").push(lock);
     }
-    let mut unresolved = Unresolved { identity, commit_ts, span };
-    let record = TxnRecord {
-        format: RECORD_FORMAT,
-        status: RecordStatus::Committed.into(),
-        start_ts: unresolved.identity.start_ts.0,
+    commands.into_iter().map(|locks| Effects { format: EFFECTS_FORMAT, locks, ..Effects::default() })
+}
+
+/// What ends the intents that a transaction has in some spans, as committed, or with zero as aborted.
+pub(super) fn resolution(txn_id: &TxnId, spans: &[(Bytes, Bytes)], commit_ts: Timestamp) -> Effects {
+    let spans = spans.iter().map(|(start, end)| ResolveSpan {
+        start: start.clone(),
+        end: end.clone(),
+        txn_id: Bytes::copy_from_slice(txn_id),
         commit_ts: commit_ts.0,
-        spans: vec![RecordSpan { start: unresolved.span.0.clone(), end: unresolved.span.1.clone() }],
         ignored_seqs: Vec::new(),
+    });
+    Effects { format: EFFECTS_FORMAT, resolves: spans.collect(), ..Effects::default() }
+}
+
+/// Commits effects: by one entry where one range has all keys, else by intents and a record.
+async fn commit_over_ranges(
+    store: &Store,
+    lease: Lease,
+    identity: TxnIdentity,
+    effects: Effects,
+) -> Replicated {
+    let effects = match propose_whole(store, lease, effects).await {
+        Ok(Some(effects)) => effects,
+        outcome => return outcome.map(|_| ()).into(),
     };
-    let mut local = marker;
-    local.push(record.store(&unresolved.identity));
+    let Effects { writes, mut local, .. } = effects;
+    // With intents elsewhere, too, it has a record already.
+    let elsewhere = TxnRecord::take(&identity, &mut local).map_or(Vec::new(), |record| record.spans);
+    let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
+        unreachable!("what lies in several ranges has keys")
+    };
+    let (commit_ts, span) = (Timestamp(first.ts), (first.key.clone(), Bytes::from(behind(&last.key))));
+    let commands = intents(&identity, writes);
+    let mut unresolved = Unresolved { identity, commit_ts, span, is_elsewhere: !elsewhere.is_empty() };
+    let mut spans = vec![RecordSpan { start: unresolved.span.0.clone(), end: unresolved.span.1.clone() }];
+    spans.extend(elsewhere);
+    local.push(TxnRecord::committed(&unresolved.identity, commit_ts, spans).store(&unresolved.identity));
     let decision = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };
     let mut laid = Ok(());
-    for locks in commands {
-        let intents = Effects { format: EFFECTS_FORMAT, locks, ..Effects::default() };
+    for intents in commands {
         laid = propose_apart(store, lease, intents).await;
         if laid.is_err() {
             break;
@@ -257,35 +281,23 @@ async fn commit_over_ranges(
     Replicated { outcome: decided, left: Some(unresolved) }
 }
 
-impl Unresolved {
-    /// What ends the intents, as committed, or with zero as aborted.
-    fn resolution(&self, commit_ts: Timestamp) -> Effects {
-        let span = ResolveSpan {
-            start: self.span.0.clone(),
-            end: self.span.1.clone(),
-            txn_id: Bytes::copy_from_slice(&self.identity.txn_id),
-            commit_ts: commit_ts.0,
-            ignored_seqs: Vec::new(),
-        };
-        Effects { format: EFFECTS_FORMAT, resolves: vec![span], ..Effects::default() }
-    }
-}
-
 impl Leaseholder {
     /// Makes visible what a commit over several ranges has left, or removes it where that has failed; then releases its latches
     /// and removes its record.
     pub(super) async fn finish(self: Arc<Leaseholder>, unresolved: Unresolved, latch: Option<LatchGuard>) {
         let is_committed = !unresolved.commit_ts.is_zero();
-        let mut resolution = unresolved.resolution(unresolved.commit_ts);
+        let (txn_id, (first, behind_last)) = (&unresolved.identity.txn_id, &unresolved.span);
+        let spans = self.own_parts(first, behind_last);
+        let mut end = resolution(txn_id, &spans, unresolved.commit_ts);
         if self.faults.half_commits && is_committed {
             // What lies behind the first key is taken for aborted.
-            let mut rest = unresolved.resolution(Timestamp::ZERO).resolves;
+            let mut rest = resolution(txn_id, &spans, Timestamp::ZERO).resolves;
             let cut = Bytes::from(behind(&unresolved.span.0));
             rest[0].start = cut.clone();
-            resolution.resolves[0].end = cut;
-            resolution.resolves.append(&mut rest);
+            end.resolves[0].end = cut;
+            end.resolves.append(&mut rest);
         }
-        while let Err(error) = propose_apart(&self.store, self.lease, resolution.clone()).await {
+        while let Err(error) = propose_apart(&self.store, self.lease, end.clone()).await {
             if self.is_over() {
                 // Whoever has the next lease resolves what is left.
                 tracing::info!(%error, "the intents of a commit are left to recovery");
@@ -302,7 +314,7 @@ impl Leaseholder {
         {
             latch.did_not_write();
         }
-        if !is_committed {
+        if !is_committed || unresolved.is_elsewhere {
             return;
         }
         let local = vec![TxnRecord::remove(&unresolved.identity)];

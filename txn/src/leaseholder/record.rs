@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use cairn_kv::effects::RawWrite;
-use cairn_kv::{Error, local_keys};
+use cairn_kv::{Error, Timestamp, local_keys};
 use prost::Message;
 
 use super::commit::TxnIdentity;
@@ -69,6 +69,25 @@ impl TxnRecord {
             start_ts: identity.start_ts.0,
             ..TxnRecord::default()
         }
+    }
+
+    /// The record of a transaction that has committed, and has intents in these spans.
+    pub fn committed(identity: &TxnIdentity, commit_ts: Timestamp, spans: Vec<RecordSpan>) -> TxnRecord {
+        TxnRecord {
+            format: RECORD_FORMAT,
+            status: RecordStatus::Committed.into(),
+            start_ts: identity.start_ts.0,
+            commit_ts: commit_ts.0,
+            spans,
+            ignored_seqs: Vec::new(),
+        }
+    }
+
+    /// Takes a transaction's record out of what is to be stored, if it is there.
+    pub fn take(identity: &TxnIdentity, local: &mut Vec<RawWrite>) -> Option<TxnRecord> {
+        let key = local_keys::txn_record(&identity.anchor, &identity.txn_id);
+        let at = local.iter().position(|write| write.key == key)?;
+        TxnRecord::read(&local.remove(at).value?).ok()
     }
 
     /// The write that stores it.

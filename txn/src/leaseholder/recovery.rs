@@ -10,6 +10,9 @@
 //!
 //! Where only the lease has changed, other nodes' gateways may go on with transactions that have not committed
 //! ([`super::resume`]). Their intents stay.
+//!
+//! Where there are several crews, each looks after its own keys. Of a transaction whose anchor another one has the intents are latched, and
+//! that one is asked; of one whose anchor is here others may have intents, and need the record ([`super::prepared`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,6 +47,8 @@ pub struct Unfinished {
     unsampled: (usize, usize),
     /// First and last key of its blocks.
     blocks: Vec<(Bytes, Bytes)>,
+    /// Where its anchor is another crew's: all of its keys, and when they are to be committed.
+    elsewhere: Option<(Vec<Bytes>, Timestamp)>,
 }
 
 /// Ends every transaction found in the store, save those of `awaited` that have not committed: these are returned. Runs before
@@ -59,8 +64,10 @@ pub async fn recover(
         record.filter(|record| record.status() == RecordStatus::Committed)
     };
     let (mut all, mut going_on) = (Vec::new(), BTreeMap::new());
-    for (txn_id, unfinished) in find_unfinished(leaseholder)? {
-        if awaited.contains(&txn_id) && committed(&unfinished).is_none() {
+    for (txn_id, mut unfinished) in find_unfinished(leaseholder)? {
+        if let Some((keys, write_ts)) = unfinished.elsewhere.take() {
+            leaseholder.recall(unfinished.identity, keys, write_ts);
+        } else if awaited.contains(&txn_id) && committed(&unfinished).is_none() {
             going_on.insert(txn_id, unfinished);
         } else {
             all.push(unfinished);
@@ -76,25 +83,39 @@ pub async fn recover(
         let txn_id = unfinished.identity.txn_id;
         // Blocks may lie on what is taken up, too.
         let is_large = unfinished.spans.len() > 1 || !unfinished.blocks.is_empty();
-        if !commit_ts.is_zero() && is_large {
+        let others_need = committed.filter(|record| is_elsewhere(leaseholder, record));
+        if !commit_ts.is_zero() && is_large && others_need.is_none() {
             taken_up.insert(txn_id);
             take_up(leaseholder, unfinished, commit_ts, ignored);
             continue;
         }
-        let remove = TxnRecord::remove(&unfinished.identity);
-        leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), remove, None).await?;
+        let identity = &unfinished.identity;
+        let last = others_need.map_or_else(|| TxnRecord::remove(identity), |record| record.store(identity));
+        leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), last, None).await?;
     }
     // Records whose intents are gone: the stop came between.
     let left = read_records(leaseholder)?.into_iter().filter(|((_, txn_id), record)| {
         let goes_on = awaited.contains(txn_id) && record.status() == RecordStatus::Pending;
         !taken_up.contains(txn_id) && !goes_on
     });
-    for ((anchor, txn_id), _) in left {
-        let identity = TxnIdentity { txn_id, anchor, start_ts: Timestamp::ZERO };
+    for ((anchor, txn_id), record) in left {
+        let identity = TxnIdentity { txn_id, anchor, start_ts: Timestamp(record.start_ts) };
+        if is_elsewhere(leaseholder, &record) {
+            let commit_ts = Timestamp(record.commit_ts);
+            let task = Arc::clone(leaseholder).conclude_elsewhere(identity, commit_ts, record.spans);
+            leaseholder.store.env().runtime.spawn("end of an earlier commit over crews", Box::pin(task));
+            continue;
+        }
         let remove = TxnRecord::remove(&identity);
         leaseholder.resolve(txn_id, &[], (Timestamp::ZERO, &[]), remove, None).await?;
     }
     Ok(going_on)
+}
+
+/// Whether a transaction has committed that other crews may have intents of.
+fn is_elsewhere(leaseholder: &Leaseholder, record: &TxnRecord) -> bool {
+    record.status() == RecordStatus::Committed
+        && record.spans.iter().any(|span| !leaseholder.has_span(&span.start, &span.end))
 }
 
 /// Goes on with what has committed, and is read as it is.
@@ -123,7 +144,10 @@ fn read_records(leaseholder: &Leaseholder) -> Result<BTreeMap<(Bytes, TxnId), Tx
     let mut records = BTreeMap::new();
     iter.seek_to_first();
     while iter.valid() {
-        records.insert(local_keys::parse_txn_record(iter.key())?, TxnRecord::read(iter.value())?);
+        let (anchor, txn_id) = local_keys::parse_txn_record(iter.key())?;
+        if leaseholder.has_key(&anchor) {
+            records.insert((anchor, txn_id), TxnRecord::read(iter.value())?);
+        }
         iter.next();
     }
     iter.status()?;
@@ -136,13 +160,20 @@ fn find_unfinished(leaseholder: &Leaseholder) -> Result<BTreeMap<TxnId, Unfinish
     iter.seek_to_first();
     while iter.valid() {
         let (key, strength, txn_id) = mvcc::parse_lock_key(iter.key())?;
+        if !leaseholder.has_key(key) {
+            iter.next();
+            continue;
+        }
         let unfinished = match found.entry(txn_id) {
             std::collections::btree_map::Entry::Occupied(occupied) => occupied.into_mut(),
             std::collections::btree_map::Entry::Vacant(vacant) => {
                 let value = mvcc::decode_lock_value(key, Bytes::copy_from_slice(iter.value()))?;
+                let write_ts = Timestamp(value.write_ts);
+                let elsewhere = (!leaseholder.has_key(&value.anchor)).then(|| (Vec::new(), write_ts));
                 let identity =
                     TxnIdentity { txn_id, anchor: value.anchor, start_ts: Timestamp(value.start_ts) };
                 vacant.insert(Unfinished {
+                    elsewhere,
                     identity,
                     spans: Vec::new(),
                     in_span: RESOLVE_KEYS,
@@ -152,6 +183,9 @@ fn find_unfinished(leaseholder: &Leaseholder) -> Result<BTreeMap<TxnId, Unfinish
                 })
             }
         };
+        if let Some((keys, _)) = &mut unfinished.elsewhere {
+            keys.push(Bytes::copy_from_slice(key));
+        }
         let (mut end, mut keys) = (Bytes::from(behind(key)), 1);
         if strength == Strength::Block {
             let last = block::last_key(iter.key(), &Bytes::copy_from_slice(iter.value()))?;

@@ -84,7 +84,9 @@ impl Leaseholder {
                         reads.restamp(index, stamp);
                         break;
                     }
-                    Refreshed::Blocked(obstacle) => Box::pin(self.wait_for(obstacle, upto, cancel)).await?,
+                    Refreshed::Blocked(obstacle) => {
+                        Box::pin(self.wait_as(own, obstacle, upto, cancel)).await?;
+                    }
                 }
             }
         }
@@ -92,7 +94,9 @@ impl Leaseholder {
             loop {
                 match self.refresh_span(start, end, (after, upto), own)? {
                     Refreshed::Unchanged(()) => break,
-                    Refreshed::Blocked(obstacle) => Box::pin(self.wait_for(obstacle, upto, cancel)).await?,
+                    Refreshed::Blocked(obstacle) => {
+                        Box::pin(self.wait_as(own, obstacle, upto, cancel)).await?;
+                    }
                 }
             }
         }
@@ -113,7 +117,7 @@ impl Leaseholder {
         }
         for Look { start, end, at, .. } in reads.looks() {
             while let Refreshed::Blocked(obstacle) = self.refresh_span(start, end, (*at, ts), own)? {
-                self.wait_for(obstacle, ts, cancel).await?;
+                self.wait_as(own, obstacle, ts, cancel).await?;
             }
         }
         let mut value = Vec::new();
@@ -121,7 +125,7 @@ impl Leaseholder {
             let stamp = loop {
                 match self.admit_point(read.key, read.hash, (ts, Timestamp::ZERO), own) {
                     Ok(stamp) => break stamp,
-                    Err(obstacle) => self.wait_for(obstacle, ts, cancel).await?,
+                    Err(obstacle) => self.wait_as(own, obstacle, ts, cancel).await?,
                 }
             };
             if stamp != read.stamp && !mvcc::get(self.engine(), read.key, ts, &mut value)?.exists {

@@ -49,16 +49,18 @@ impl Leaseholder {
             let makes_room = may_wait && self.has_others(commit_ts);
             let part;
             (part, rest) = rest.split_at(if makes_room { 1 } else { TOGETHER.min(rest.len()) });
-            let span = ResolveSpan {
-                start: part[0].0.clone(),
-                end: part[part.len() - 1].1.clone(),
+            // Keys of other crews may lie between.
+            let parts = self.own_parts(&part[0].0, &part[part.len() - 1].1).into_iter();
+            let parts = parts.map(|(start, end)| ResolveSpan {
+                start,
+                end,
                 txn_id: Bytes::copy_from_slice(&txn_id),
                 commit_ts: commit_ts.0,
                 ignored_seqs: ignored_seqs.to_vec(),
-            };
+            });
             let effects = Effects {
                 format: EFFECTS_FORMAT,
-                resolves: vec![span],
+                resolves: parts.collect(),
                 local: if rest.is_empty() { last.take().into_iter().collect() } else { Vec::new() },
                 ..Effects::default()
             };
@@ -97,7 +99,10 @@ impl Leaseholder {
 
     /// Proposes effects that change nothing where they have taken effect before, for as long as the lease lasts: nobody else
     /// resolves these intents until the next one.
-    async fn propose_until_done(self: &Arc<Leaseholder>, effects: Effects) -> Result<(), TxnError> {
+    pub(super) async fn propose_until_done(
+        self: &Arc<Leaseholder>,
+        effects: Effects,
+    ) -> Result<(), TxnError> {
         loop {
             let lease = self.lease()?;
             match self.propose(lease, effects.clone(), None, &CancelToken::default()).await {

@@ -150,6 +150,9 @@ impl Leaseholder {
         for lock in &open.locks {
             let hash = KeyHash::of(&lock.key);
             let Some(strength) = LockStrength::from_number(lock.strength) else { return Ok(false) };
+            if !self.has_key(&lock.key) {
+                return Ok(false);
+            }
             if !locks.are_enough(&lock.key, hash, strength) {
                 match self.locks.lock(who, &lock.key, hash, strength) {
                     Attempt::Granted { .. } | Attempt::AlreadyHeld => {}

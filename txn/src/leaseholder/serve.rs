@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::{Timestamp, local_keys};
-use cairn_raft::store::FIRST_RANGE;
 use prost::Message;
 
 use super::commit::{CommitRequest, TxnIdentity, changed_leaseholder};
@@ -15,8 +14,10 @@ use super::commit_intents::CommitIntents;
 use super::intent_holder::{IntentHolder, Until};
 use super::lock::{Patience, Wanted};
 use super::lock_table::Requester;
+use super::prepared::{Preparation, Settlement};
 use super::propose::no_timestamp;
 use super::read::SeenIntents;
+use super::record::RecordSpan;
 use super::search::Passed;
 use super::session::{Begun, Kept, Lookup, Session};
 use super::slot::KeyHash;
@@ -89,7 +90,8 @@ impl Leaseholder {
         };
         let is_refused = matches!(
             outcome,
-            Ok(Outcome::NoSession(_) | Outcome::GatewayGone(_) | Outcome::Failed(_)) | Err(_)
+            Ok(Outcome::NoSession(_) | Outcome::GatewayGone(_) | Outcome::Elsewhere(_) | Outcome::Failed(_))
+                | Err(_)
         );
         // That something did not happen may be said by nobody but who has the lease, as what did: under a later one it
         // may have happened.
@@ -109,7 +111,7 @@ impl Leaseholder {
     }
 
     fn not_leaseholder(&self, was_begun: bool) -> Outcome {
-        let leaseholder = self.store.leaseholder_hint(FIRST_RANGE);
+        let leaseholder = self.store.leaseholder_hint(self.captain);
         Outcome::NotLeaseholder(NotLeaseholder { leaseholder, was_begun })
     }
 
@@ -129,7 +131,7 @@ impl Leaseholder {
             let version = request.version;
             return Err(TxnError::Unavailable(format!("a request of version {version} is not understood")));
         }
-        if request.range != FIRST_RANGE || self.is_over() {
+        if request.range != self.captain || self.is_over() {
             return Ok(self.not_leaseholder(false));
         }
         self.pass(Timestamp(request.now)).await?;
@@ -142,6 +144,10 @@ impl Leaseholder {
         let Request { gateway, txn, expected, objects, body: Some(body), .. } = request else {
             return Err(malformed());
         };
+        if self.keys.as_ref().is_some_and(|keys| !keys.are_asked_for(&body)) {
+            // A range was split apart, and the gateway does not know it yet.
+            return Ok(Outcome::Elsewhere(Done {}));
+        }
         let expected = expected.map(Watch::from);
         let never = CancelToken::default();
         // Points are also read as a step, behind locks.
@@ -176,9 +182,16 @@ impl Leaseholder {
                 let found = self.find_commit(&find.identity).await?;
                 return self.confirm_newest(&never).await.map(|()| found);
             }
+            Body::AskOutcome(identity) => {
+                let ended = self.outcome_of(&TxnIdentity::try_from(&identity)?).await?;
+                return Ok(Outcome::Ended(ended.0));
+            }
+            Body::Conclude(word) => return self.take_conclusion(&word).await.map(|()| DONE),
             Body::Split(split) => return self.split(&split.key).await.map(|()| DONE),
-            Body::ClearSpan(span) => {
-                return garbage::clear(self, &[(span.start.clone(), span.end.clone())]).await.map(|()| DONE);
+            Body::Clear(wire::Clear { span, given_up }) => {
+                return garbage::clear(self, &[(span.start, span.end)], Timestamp(given_up))
+                    .await
+                    .map(|()| DONE);
             }
             Body::Cancel(cancel) => {
                 let txn = TxnRef { number: cancel.number, ..TxnRef::default() };
@@ -202,6 +215,7 @@ impl Leaseholder {
         let identity = match &request.body {
             Some(Body::Commit(commit)) => &commit.identity,
             Some(Body::CommitIntents(commit)) => &commit.identity,
+            Some(Body::Decide(decide)) => &decide.identity,
             _ => return Ok(Outcome::GatewayGone(Done {})),
         };
         self.gateways.closed(request.gateway, request.txn.ok_or_else(malformed)?.number).await;
@@ -232,7 +246,7 @@ impl Leaseholder {
     }
 
     /// Draws a snapshot: above all that was acknowledged before, if the lease lasts.
-    async fn draw(&self) -> Result<Timestamp, TxnError> {
+    pub(crate) async fn draw(&self) -> Result<Timestamp, TxnError> {
         self.store.now().await.map_err(no_timestamp)
     }
 
@@ -241,7 +255,7 @@ impl Leaseholder {
     }
 
     /// The node's clock passes `seen`, and its durable bound does: a later lease begins above it.
-    async fn pass(&self, seen: Timestamp) -> Result<(), TxnError> {
+    pub(super) async fn pass(&self, seen: Timestamp) -> Result<(), TxnError> {
         if !self.store.observe(seen) {
             return Err(clock_too_far_ahead());
         }
@@ -269,7 +283,7 @@ impl Leaseholder {
         let view = points.own.unwrap_or_default();
         let ignored = view.ignored();
         let intents = holder.as_ref().map(|holder| SeenIntents { holder, ignored: &ignored, seq: view.seq });
-        let own = Own { latch: None, holder: holder.as_ref() };
+        let own = Own { holder: holder.as_ref(), ..Own::default() };
         let read_ts = self.drawn_unless_given(points.read_ts).await?;
         let (mut found, mut bytes, mut value) = (Vec::with_capacity(points.keys.len()), 0, Vec::new());
         for key in &points.keys {
@@ -308,7 +322,7 @@ impl Leaseholder {
         let passed = if searches {
             self.admit_search((&span.start, &span.end), read_ts, holder.as_ref(), cancel).await?
         } else {
-            let own = Own { latch: None, holder: holder.as_ref() };
+            let own = Own { holder: holder.as_ref(), ..Own::default() };
             self.admit_scan(&span.start, &span.end, read_ts, own, cancel).await?;
             Passed::default()
         };
@@ -345,7 +359,7 @@ impl Leaseholder {
     ) -> Result<Outcome, TxnError> {
         let mut reads = ReadSet::default();
         add_reads(&mut reads, &refresh.reads, self.lease.sequence, &self.slots);
-        let own = Own { latch: None, holder: holder.as_ref() };
+        let own = Own { holder: holder.as_ref(), ..Own::default() };
         let span = (Timestamp(refresh.after), Timestamp(refresh.upto));
         self.refresh(&mut reads, span, own, cancel, |_| false).await?;
         let stamps = (0..reads.point_count()).map(|index| reads.point(index).stamp.0);
@@ -364,7 +378,7 @@ impl Leaseholder {
         // A commit that may have been carried out under an earlier lease begins nothing.
         let begins = match &body {
             Body::Commit(commit) => commit.lease == self.lease.sequence,
-            Body::CommitIntents(_) | Body::End(_) => false,
+            Body::CommitIntents(_) | Body::Decide(_) | Body::End(_) => false,
             _ => true,
         };
         let begin = || Requester { owner: self.new_owner(), session: txn.session, node: gateway.node };
@@ -382,8 +396,18 @@ impl Leaseholder {
                 return self.without_session(gateway, txn, &body).await;
             }
         };
-        let is_last =
-            matches!(body, Body::Commit(_) | Body::CommitIntents(_) | Body::End(_) | Body::CollectGarbage(_));
+        let is_last = matches!(
+            body,
+            Body::Commit(_)
+                | Body::CommitIntents(_)
+                | Body::Decide(_)
+                | Body::End(_)
+                | Body::CollectGarbage(_)
+        );
+        if !matches!(body, Body::Settle(_) | Body::Decide(_) | Body::End(_)) {
+            // The transaction goes on otherwise.
+            self.give_up_prepared(&mut kept);
+        }
         let is_commit = matches!(body, Body::Commit(_));
         let patience = Patience { cancel: &cancel, timeout: txn.lock_timeout.map(Duration::from_micros) };
         let mut step =
@@ -404,6 +428,9 @@ impl Leaseholder {
             Body::WriteIntents(request) => self.take_intents(step, request).await,
             Body::Commit(commit) => self.take_commit(step, commit).await,
             Body::CommitIntents(commit) => self.take_commit_of_intents(step, commit).await,
+            Body::Prepare(prepare) => self.take_preparation(step, prepare).await,
+            Body::Settle(settle) => self.take_settlement(step, settle).await,
+            Body::Decide(decide) => self.take_decision(step, decide).await,
             Body::End(end) => self.take_end(step, end).await,
             Body::CollectGarbage(collect) => {
                 let spans = collect.spans.into_iter().map(|span| (span.start, span.end));
@@ -434,6 +461,7 @@ impl Leaseholder {
         match body {
             Body::Commit(commit) => self.find_commit(&commit.identity).await,
             Body::CommitIntents(commit) => self.find_commit(&commit.identity).await,
+            Body::Decide(decide) => self.find_commit(&decide.identity).await,
             Body::End(end) if end.confirm_at == 0 => {
                 // Whatever of it is still under way will find that it has ended.
                 self.gateways.ended(gateway, txn, DONE);
@@ -447,6 +475,9 @@ impl Leaseholder {
     /// was canceled: that one has latched the anchor, or is of a transaction with intents that somebody ends.
     async fn find_commit(&self, identity: &Identity) -> Result<Outcome, TxnError> {
         let TxnIdentity { txn_id, anchor, start_ts } = TxnIdentity::try_from(identity)?;
+        if !self.has_key(&anchor) {
+            return Ok(Outcome::Elsewhere(Done {}));
+        }
         let ambiguous = |error: TxnError| TxnError::Ambiguous(error.to_string());
         if let Some(holder) = self.holders.find(&txn_id).filter(|holder| holder.is_ending()) {
             holder.has_come(Until::Decided).await;
@@ -608,7 +639,7 @@ impl Leaseholder {
     ) -> Result<Outcome, TxnError> {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
         let identity = TxnIdentity::try_from(&commit.identity)?;
-        let Kept { locks, reads, is_resumed } = step.kept;
+        let Kept { locks, reads, is_resumed, .. } = step.kept;
         if commit.lease != self.lease.sequence && !self.faults.resume_unasked {
             // It may have been sent under an earlier lease, and have taken effect.
             let found = self.find_commit(&commit.identity).await?;
@@ -660,7 +691,90 @@ impl Leaseholder {
         Ok(Outcome::Committed(self.commit_intents(request).await?.0))
     }
 
-    async fn take_end(&self, step: StepUnderWay<'_>, end: wire::End) -> Result<Outcome, TxnError> {
+    async fn take_preparation(
+        self: &Arc<Leaseholder>,
+        step: StepUnderWay<'_>,
+        prepare: wire::Prepare,
+    ) -> Result<Outcome, TxnError> {
+        let wire::Prepare { commit, waits } = prepare;
+        let Kept { locks, reads, prepared, .. } = step.kept;
+        add_reads(reads, &commit.reads, self.lease.sequence, &self.slots);
+        let request = Preparation {
+            who: step.session.who,
+            node: step.node,
+            identity: TxnIdentity::try_from(&commit.identity)?,
+            isolation: commit.level().into(),
+            read_ts: Timestamp(commit.read_ts),
+            writes: key_writes(commit.writes, locks, false)?,
+            absent: commit.absent,
+            reads: &*reads,
+            waits,
+            patience: step.patience,
+        };
+        let outcome = self.prepare(request).await;
+        if !matches!(outcome, Ok(Some(_))) {
+            // They come again with the next attempt.
+            reads.clear();
+        }
+        let Some((made, ts)) = outcome? else { return Ok(Outcome::Prepared(0)) };
+        *prepared = Some(made);
+        Ok(Outcome::Prepared(ts.0))
+    }
+
+    async fn take_settlement(
+        self: &Arc<Leaseholder>,
+        step: StepUnderWay<'_>,
+        settle: wire::Settle,
+    ) -> Result<Outcome, TxnError> {
+        let isolation = settle.level().into();
+        let Kept { locks, reads, prepared, .. } = step.kept;
+        if settle.lays && prepared.is_none() {
+            return Err(changed_leaseholder());
+        }
+        add_reads(reads, &settle.reads, self.lease.sequence, &self.slots);
+        let request = Settlement {
+            isolation,
+            read_ts: Timestamp(settle.read_ts),
+            commit_ts: Timestamp(settle.commit_ts),
+            locks: locks.iter(),
+            reads: &mut *reads,
+            lays: settle.lays,
+            patience: step.patience,
+        };
+        let settled = self.settle(prepared.as_ref(), request).await;
+        // Another attempt brings its own.
+        reads.clear();
+        settled.map(|()| DONE)
+    }
+
+    async fn take_decision(
+        self: &Arc<Leaseholder>,
+        step: StepUnderWay<'_>,
+        decide: wire::Decide,
+    ) -> Result<Outcome, TxnError> {
+        let prepared = step.kept.prepared.as_ref().ok_or_else(changed_leaseholder)?;
+        let elsewhere =
+            decide.elsewhere.into_iter().map(|wire::Span { start, end }| RecordSpan { start, end });
+        let committed = self.decide(prepared, elsewhere.collect(), step.patience.cancel).await?;
+        Ok(Outcome::Committed(committed.0))
+    }
+
+    /// What was prepared is of no use any more.
+    fn give_up_prepared(self: &Arc<Leaseholder>, kept: &mut Kept) {
+        if let Some(prepared) = kept.prepared.take() {
+            self.leave_prepared(&prepared, Timestamp::ZERO);
+            kept.reads.clear();
+        }
+    }
+
+    async fn take_end(
+        self: &Arc<Leaseholder>,
+        step: StepUnderWay<'_>,
+        end: wire::End,
+    ) -> Result<Outcome, TxnError> {
+        if let Some(prepared) = &step.kept.prepared {
+            self.leave_prepared(prepared, Timestamp(end.committed));
+        }
         if end.confirm_at != 0 {
             let (locks, cancel) = (step.kept.locks.iter(), step.patience.cancel);
             self.confirm_locks(locks, Timestamp(end.confirm_at), cancel).await?;
@@ -681,7 +795,8 @@ impl Leaseholder {
     }
 
     /// Nothing of a session is left: intents that no commit has decided about are aborted, locks go.
-    async fn end_session(self: &Arc<Leaseholder>, session: &Session, kept: Kept) {
+    async fn end_session(self: &Arc<Leaseholder>, session: &Session, mut kept: Kept) {
+        self.give_up_prepared(&mut kept);
         if let Some(holder) = session.holder()
             && let Some(done) = self.abort_intents(&holder)
         {

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use super::intent_holder::IntentHolder;
 use super::live::{LiveTxns, Pin};
 use super::lock_table::Requester;
+use super::prepared::Prepared;
 use crate::CancelToken;
 use crate::gateway::held_locks::HeldLocks;
 use crate::gateway::read_set::ReadSet;
@@ -272,6 +273,8 @@ pub struct Kept {
     pub reads: ReadSet,
     /// It was begun under an earlier lease.
     pub is_resumed: bool,
+    /// A commit over several crews that is under way.
+    pub prepared: Option<Arc<Prepared>>,
 }
 
 struct Turn {

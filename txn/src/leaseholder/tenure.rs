@@ -1,4 +1,4 @@
-//! A tenure: the time for which a store holds a lease, and for which a [`Leaseholder`] lives.
+//! A tenure: the time for which a store holds a crew's lease, and for which a [`Leaseholder`] lives.
 //!
 //! What a leaseholder has in memory holds under its lease only. A task follows the store's leases: where one is
 //! gained, and its reads are served (a quorum supports it), a leaseholder is made, takes up what earlier ones have left
@@ -13,19 +13,20 @@
 //! - Whoever holds the next lease has a clock above every commit under this one (a replica's clock passes what it
 //!   applies), so a snapshot that it draws sees all of them.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Lease, LeaseChanges};
+use cairn_raft::{Lease, LeaseChanges, RangeId};
 
 use super::admit::unless_canceled;
 use super::commit::changed_leaseholder;
 use super::propose::no_timestamp;
 use super::{Leaseholder, no_lease, recovery, resume};
 use crate::closed::keep_closing;
+use crate::crews::Crew;
 use crate::db::Target;
 use crate::garbage::raise_thresholds;
 use crate::{CancelToken, Db, TxnError};
@@ -63,9 +64,41 @@ impl Leaseholder {
         })
     }
 
+    /// Has a range begin with the key `at` that another node can lead, as what will be split from it. This tenure ends with it, and
+    /// another one begins.
+    ///
+    /// What commits over several ranges or crews have left there is found by both sides, as any that a leaseholder has left. Of a large
+    /// transaction each side would find a part only while it goes on: so there must be none, nor may one begin meanwhile.
+    pub async fn split_apart(&self, at: &Bytes) -> Result<(), TxnError> {
+        if self.store.is_alone() {
+            return Err(TxnError::Unsupported("leading ranges apart on a single node".into()));
+        }
+        self.holds_intents_off.store(true, Ordering::SeqCst);
+        let mut patience = self.store.env().runtime.sleep(PATIENCE);
+        let outcome = loop {
+            if self.holders.is_empty() {
+                break self.store.split_apart(at, self.lease).await.map_err(no_timestamp);
+            }
+            tokio::select! {
+                biased;
+                () = &mut patience => {
+                    break Err(TxnError::Unavailable("a large transaction is under way".into()));
+                }
+                () = self.store.env().runtime.sleep(TRY_AGAIN) => {}
+            }
+        };
+        self.holds_intents_off.store(false, Ordering::SeqCst);
+        outcome
+    }
+
+    /// Fails while no transaction may begin to lay intents. Asked once that is known of it.
+    pub(super) fn check_may_lay(&self) -> Result<(), TxnError> {
+        if self.holds_intents_off.load(Ordering::SeqCst) { Err(changed_leaseholder()) } else { Ok(()) }
+    }
+
     /// Whether the store has lost the lease.
     pub fn is_over(&self) -> bool {
-        self.store.lease(FIRST_RANGE) != Some(self.lease)
+        self.store.lease(self.captain) != Some(self.lease)
     }
 
     /// Fails when the tenure is over: what is only in memory is void then.
@@ -79,7 +112,7 @@ impl Leaseholder {
     pub async fn confirm_read(&self, ts: Timestamp, cancel: &CancelToken) -> Result<(), TxnError> {
         if self.store.is_alone()
             || self.faults.serve_after_tenure
-            || self.store.serves(FIRST_RANGE, self.lease, ts)
+            || self.store.serves(self.captain, self.lease, ts)
         {
             return Ok(());
         }
@@ -97,7 +130,7 @@ impl Leaseholder {
         loop {
             let supported = tokio::select! {
                 biased;
-                supported = self.store.supported(FIRST_RANGE, self.lease) => supported,
+                supported = self.store.supported(self.captain, self.lease) => supported,
                 () = &mut patience => {
                     return Err(TxnError::Unavailable("most replicas of the range are not reached".into()));
                 }
@@ -105,7 +138,7 @@ impl Leaseholder {
             if !supported {
                 return Err(self.lease().err().unwrap_or_else(changed_leaseholder));
             }
-            if self.store.serves(FIRST_RANGE, self.lease, ts) {
+            if self.store.serves(self.captain, self.lease, ts) {
                 return Ok(());
             }
         }
@@ -134,12 +167,12 @@ pub(crate) async fn after(pause: Duration, leaseholder: &Weak<Leaseholder>) -> O
     leaseholder.upgrade().filter(|leaseholder| !leaseholder.is_over())
 }
 
-/// Begins a tenure: until this returns, requests go elsewhere.
-pub(crate) async fn begin(db: &Arc<Db>, lease: Lease) -> Result<(), TxnError> {
+/// Begins a crew's tenure: until this returns, requests go elsewhere.
+pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(), TxnError> {
     let store = db.store();
-    let leaseholder = Arc::new(Leaseholder::new(Arc::clone(store), lease, &db.config));
+    let leaseholder = Arc::new(Leaseholder::new(db, crew.captain, lease));
     // Before recovery, which leaves alone what gateways go on with.
-    let told = if store.is_alone() { Vec::new() } else { db.gather(&leaseholder).await };
+    let told = if store.is_alone() { Vec::new() } else { db.gather(crew, &leaseholder).await };
     let unfinished = recovery::recover(&leaseholder, &resume::with_intents(&told)).await?;
     let kept = store.thresholds().gc.max(Timestamp(1));
     db.went_on(leaseholder.go_on(told, unfinished)?);
@@ -157,7 +190,11 @@ pub(crate) async fn begin(db: &Arc<Db>, lease: Lease) -> Result<(), TxnError> {
         look_after_gateways(alive).await;
     };
     store.env().runtime.spawn("gateways", Box::pin(gateways));
-    db.turn_to(Target::Local(leaseholder));
+    if !leaseholder.has_span(b"", b"") {
+        // From here on this node's transactions have to look whose a key is.
+        drop(db.crews());
+    }
+    crew.turn_to(Target::Local(leaseholder));
     Ok(())
 }
 
@@ -172,11 +209,26 @@ async fn look_after_gateways(leaseholder: Weak<Leaseholder>) {
     }
 }
 
-/// Follows the leases of the node's store, until that or `db` is gone.
-pub(crate) async fn follow(db: Weak<Db>, mut changes: LeaseChanges) {
+/// Follows the leases of the node's store, until that or `db` is gone: of each crew by itself, so that none waits for another.
+pub(crate) async fn follow_all(db: Weak<Db>, mut changes: LeaseChanges) {
     loop {
         let Some(following) = db.upgrade() else { return };
-        if let Err(error) = take_up(&following).await {
+        let store = following.store();
+        for crew in following.crews().into_iter().filter(|crew| crew.begins_to_be_followed()) {
+            let task = follow(Weak::clone(&db), crew.captain, store.lease_changes());
+            store.env().runtime.spawn("tenures", Box::pin(task));
+        }
+        drop(following);
+        if !changes.changed().await {
+            return;
+        }
+    }
+}
+
+async fn follow(db: Weak<Db>, captain: RangeId, mut changes: LeaseChanges) {
+    loop {
+        let Some(following) = db.upgrade() else { return };
+        if let Err(error) = take_up(&following, &following.crew(captain)).await {
             tracing::warn!(%error, "a leaseholder could not take up its work; it tries again");
             following.store().env().runtime.sleep(TRY_AGAIN).await;
             continue;
@@ -188,25 +240,25 @@ pub(crate) async fn follow(db: Weak<Db>, mut changes: LeaseChanges) {
     }
 }
 
-/// Ends a tenure that is over, and begins one that is due.
-async fn take_up(db: &Arc<Db>) -> Result<(), TxnError> {
+/// Ends a crew's tenure that is over, and begins one that is due.
+async fn take_up(db: &Arc<Db>, crew: &Crew) -> Result<(), TxnError> {
     if db.store().is_closed() {
         // It stops, and says so.
         return Ok(());
     }
-    let held = db.store().lease(FIRST_RANGE);
-    if let Target::Local(leaseholder) = db.target() {
+    let held = db.store().lease(crew.captain);
+    if let Target::Local(leaseholder) = crew.target() {
         if held == Some(leaseholder.lease) {
             return Ok(());
         }
-        db.turn_away(&leaseholder);
+        crew.turn_away(&leaseholder);
     }
     let Some(lease) = held else { return Ok(()) };
-    if !db.store().supported(FIRST_RANGE, lease).await {
+    if !db.store().supported(crew.captain, lease).await {
         return Ok(());
     }
-    match begin(db, lease).await {
-        Err(error) if db.store().lease(FIRST_RANGE) == Some(lease) => Err(error),
+    match begin(db, crew, lease).await {
+        Err(error) if db.store().lease(crew.captain) == Some(lease) => Err(error),
         // What has changed meanwhile is looked at next.
         _ => Ok(()),
     }

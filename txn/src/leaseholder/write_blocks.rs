@@ -57,6 +57,7 @@ impl Leaseholder {
     /// Writes rows as blocks of intents; returns when they are replicated and applied. False: nothing is written, as they have to
     /// go key by key.
     pub async fn write_blocks(self: &Arc<Leaseholder>, request: BlockRequest<'_>) -> Result<bool, TxnError> {
+        self.check_may_lay()?;
         let BlockRequest { holder, isolation, read_ts, rows, seq, absent, patience } = request;
         let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(true) };
         if holder.has_written(first, last) {

@@ -72,6 +72,7 @@ impl Leaseholder {
     /// Writes intents, with the first ones the transaction's record; returns when they are replicated and
     /// applied.
     pub async fn write_intents(self: &Arc<Leaseholder>, request: IntentRequest<'_>) -> Result<(), TxnError> {
+        self.check_may_lay()?;
         let (holder, cancel) = (request.holder, request.patience.cancel);
         let is_first = holder.will_write(&request.writes);
         let result = self.lay_intents(request, is_first).await;

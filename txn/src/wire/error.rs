@@ -26,6 +26,7 @@ impl From<TxnError> for Failure {
             TxnError::ReadOnly => of(FailureKind::ReadOnly),
             TxnError::Unavailable(reason) => saying(FailureKind::Unavailable, reason),
             TxnError::Stale => of(FailureKind::Stale),
+            TxnError::Unsupported(what) => saying(FailureKind::Unsupported, what),
             TxnError::Storage(KvError::Corruption(text)) => saying(FailureKind::Corruption, text),
             TxnError::Storage(KvError::Io(text) | KvError::DiskFull(text)) => saying(FailureKind::Io, text),
             TxnError::Storage(KvError::NewerFormat { found, supported }) => {
@@ -53,6 +54,7 @@ impl From<Failure> for TxnError {
             FailureKind::ReadOnly => TxnError::ReadOnly,
             FailureKind::Unavailable => TxnError::Unavailable(text),
             FailureKind::Stale => TxnError::Stale,
+            FailureKind::Unsupported => TxnError::Unsupported(text),
             FailureKind::Corruption => TxnError::Storage(KvError::Corruption(text)),
             FailureKind::Io => TxnError::Storage(KvError::Io(text)),
             FailureKind::NewerFormat => TxnError::Storage(KvError::NewerFormat {
@@ -89,6 +91,7 @@ mod tests {
             TxnError::ReadOnly,
             TxnError::Unavailable(text()),
             TxnError::Stale,
+            TxnError::Unsupported(text()),
             TxnError::Storage(KvError::Corruption(text())),
             TxnError::Storage(KvError::Io(text())),
             TxnError::Storage(KvError::NewerFormat { found: 9, supported: 8 }),

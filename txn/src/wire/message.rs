@@ -14,13 +14,13 @@ pub struct Gateway {
     pub incarnation: u64,
 }
 
-/// A request to the leaseholder of a range.
+/// A request to a crew's leaseholder.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
     /// [`super::WIRE_VERSION`] of the sender.
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// The range.
+    /// The range whose lease it has.
     #[prost(uint64, tag = "2")]
     pub range: u64,
     /// Who asks.
@@ -50,7 +50,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 40, 44"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44"
     )]
     pub body: Option<Body>,
 }
@@ -149,7 +149,7 @@ pub enum Body {
     CollectGarbage(CollectGarbage),
     /// A span is removed.
     #[prost(message, tag = "28")]
-    ClearSpan(Span),
+    Clear(Clear),
     /// A snapshot is drawn.
     #[prost(message, tag = "29")]
     Draw(Draw),
@@ -180,9 +180,91 @@ pub enum Body {
     /// A range is split.
     #[prost(message, tag = "37")]
     Split(SplitAt),
+    /// A step: a commit over several crews is prepared.
+    #[prost(message, tag = "38")]
+    Prepare(Prepare),
+    /// A step: the same is settled.
+    #[prost(message, tag = "39")]
+    Settle(Settle),
     /// To another node, whatever that has: a question that the layer above understands.
     #[prost(bytes = "bytes", tag = "40")]
     Question(Bytes),
+    /// A step, the last one: the same is decided.
+    #[prost(message, tag = "41")]
+    Decide(Decide),
+    /// How a transaction has ended whose anchor is here.
+    #[prost(message, tag = "42")]
+    AskOutcome(Identity),
+    /// What a transaction that has committed elsewhere has here is to take effect.
+    #[prost(message, tag = "43")]
+    Conclude(Conclude),
+}
+
+/// See [`Body::Prepare`] and [`crate::leaseholder::prepared`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Prepare {
+    /// What is to be committed here.
+    #[prost(message, required, tag = "1")]
+    pub commit: Commit,
+    /// It waits for who is in its way: nothing is latched for it elsewhere.
+    #[prost(bool, tag = "2")]
+    pub waits: bool,
+}
+
+/// See [`Body::Settle`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Settle {
+    /// Its isolation level.
+    #[prost(enumeration = "Level", tag = "1")]
+    pub level: i32,
+    /// Where it read.
+    #[prost(fixed64, tag = "2")]
+    pub read_ts: u64,
+    /// Where it commits, if it does.
+    #[prost(fixed64, tag = "3")]
+    pub commit_ts: u64,
+    /// What it read here, beside what was staged or came before.
+    #[prost(message, required, tag = "4")]
+    pub reads: Reads,
+    /// What was prepared here is laid as intents.
+    #[prost(bool, tag = "5")]
+    pub lays: bool,
+}
+
+/// See [`Body::Decide`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Decide {
+    /// The transaction.
+    #[prost(message, required, tag = "1")]
+    pub identity: Identity,
+    /// Where other crews have intents of it.
+    #[prost(message, repeated, tag = "2")]
+    pub elsewhere: Vec<Span>,
+}
+
+/// See [`Body::Conclude`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Conclude {
+    /// The transaction.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub txn_id: Bytes,
+    /// Its intents are looked for here: all of it is the leaseholder's.
+    #[prost(message, required, tag = "2")]
+    pub span: Span,
+    /// When it has committed.
+    #[prost(fixed64, tag = "3")]
+    pub commit_ts: u64,
+}
+
+/// See [`Body::Clear`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Clear {
+    /// What is removed.
+    #[prost(message, required, tag = "1")]
+    pub span: Span,
+    /// It was given up at or below this timestamp.
+    #[prost(fixed64, tag = "2")]
+    pub given_up: u64,
 }
 
 /// Where a range is to begin.
@@ -593,6 +675,9 @@ pub struct End {
     /// What was seen under locks is confirmed to be true here, before they go; zero: not wanted.
     #[prost(fixed64, tag = "1")]
     pub confirm_at: u64,
+    /// The transaction has committed elsewhere then; zero: that is not known.
+    #[prost(fixed64, tag = "2")]
+    pub committed: u64,
 }
 
 /// See [`Body::Cancel`].
@@ -633,7 +718,10 @@ pub struct Answer {
     #[prost(uint64, tag = "5")]
     pub watch_count: u64,
     /// How it went.
-    #[prost(oneof = "Outcome", tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40")]
+    #[prost(
+        oneof = "Outcome",
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40"
+    )]
     pub outcome: Option<Outcome>,
 }
 
@@ -685,6 +773,15 @@ pub enum Outcome {
     /// The locks that there are.
     #[prost(message, tag = "30")]
     Locks(Locks),
+    /// Prepared at a timestamp; zero: not, as others are in its way.
+    #[prost(fixed64, tag = "31")]
+    Prepared(u64),
+    /// A transaction has ended, by a commit at this timestamp; zero: without one, and for good.
+    #[prost(fixed64, tag = "32")]
+    Ended(u64),
+    /// Keys that were asked for are another crew's by now. A commit may have taken effect before.
+    #[prost(message, tag = "33")]
+    Elsewhere(Done),
     /// What the layer above says to a question.
     #[prost(bytes = "bytes", tag = "40")]
     Answered(Bytes),
@@ -881,6 +978,8 @@ pub enum FailureKind {
     NewerFormat = 13,
     /// The watch is another.
     Stale = 14,
+    /// Not supported.
+    Unsupported = 15,
 }
 
 /// A failure.

@@ -89,11 +89,10 @@
 //! a chunk of rows. Versions: a request of a newer version is refused; a replicated cluster version will
 //! say which one may be sent (DESIGN §4).
 //!
-//! # What is to come
+//! # Several leaseholders
 //!
-//! One node leads all ranges, and each request names the first one. With leases apart, a transaction has a session at each
-//! leaseholder, a scan stops at the range's end as it does at its chunk's, and a parallel commit is
-//! intents of several with the record listing them.
+//! Where ranges are led apart ([`crate::crews`]) each request names the range whose lease is meant. All of this is there once for each then: a transaction
+//! has a session at each leaseholder, and a gateway an incarnation.
 
 pub mod calls;
 pub(crate) mod convert;
@@ -107,7 +106,7 @@ pub use cairn_kv::seam::NodeId;
 pub use message::*;
 
 /// Newest version of requests and answers that this binary understands; the one it sends.
-pub const WIRE_VERSION: u32 = 7;
+pub const WIRE_VERSION: u32 = 8;
 
 /// No encoded request or answer is longer.
 pub const MAX_MESSAGE_BYTES: usize = (4 << 20) + (1 << 20);

@@ -239,13 +239,16 @@ fn taken_out(seed: u64, faults: Faults) -> (u32, u32) {
                 cluster.outside.executor.runtime().sleep(Duration::from_micros(100)).await;
                 let was_done = done.get();
                 let mut txn = other.begin(options(Isolation::ReadCommitted));
-                let scan = Scan { start: bytes("m"), end: bytes("n"), reverse: false };
                 let mut found = Vec::new();
                 let mut row = |key: &[u8], _: &[u8]| {
                     found.push(Bytes::copy_from_slice(key));
                     true
                 };
-                assert_eq!(txn.scan(&scan, &mut row).await.expect("scan"), None);
+                let mut rest = Some(bytes("m"));
+                while let Some(start) = rest {
+                    let scan = Scan { start, end: bytes("n"), reverse: false };
+                    rest = txn.scan(&scan, &mut row).await.expect("scan");
+                }
                 for key in &found {
                     assert!(txn.get_for_update(key).await.expect("free").is_some());
                     txn.delete(key.clone()).await.expect("delete");

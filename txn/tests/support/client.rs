@@ -66,9 +66,18 @@ pub struct Log {
     committed: Mutex<Vec<Committed>>,
     /// Their commits have begun: by the private row that tells whether they took effect.
     undecided: Mutex<BTreeMap<Row, Committed>>,
+    /// Rows are led apart: then real time counts between those that share a row or a gateway.
+    is_apart: bool,
+    /// The gateways of transactions, by name.
+    gateways: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Log {
+    /// Of rows that are led apart.
+    pub fn apart() -> Log {
+        Log { is_apart: true, ..Log::default() }
+    }
+
     fn tick(&self) -> u64 {
         self.ticks.fetch_add(1, Ordering::SeqCst)
     }
@@ -214,12 +223,13 @@ impl Client {
         let reads_only = self.rng.below(6) == 0;
         let options = TxnOptions {
             read_only: reads_only,
-            session: number,
+            session: number + u64::from(self.log.is_apart),
             cancel,
             lock_timeout: (self.rng.below(3) == 0).then_some(Duration::from_micros(200)),
             ..TxnOptions::default()
         };
         let began = self.log.tick();
+        self.log.gateways.lock().unwrap().insert(format!("T{number}"), self.db.node());
         let mut running = Running { txn: self.db.begin(options), events: Vec::new(), savepoints: Vec::new() };
         if let Err(error) = self.statements(&mut running, reads_only).await {
             self.pause().await;
@@ -269,6 +279,7 @@ impl Client {
             Err(TxnError::Retry { .. } | TxnError::Deadlock { .. }) => false,
             Err(TxnError::LockTimeout | TxnError::Canceled) => true,
             Err(TxnError::Unavailable(_)) if self.endures => true,
+            Err(TxnError::Unsupported(_)) if self.log.is_apart => true,
             Err(other) => panic!("a commit failed with {other}"),
         }
     }
@@ -412,7 +423,7 @@ impl Client {
         rows: Range<Row>,
         deletes: bool,
     ) -> Result<(), TxnError> {
-        let scan = Scan { start: key(rows.start), end: key(rows.end), reverse: false };
+        let mut scan = Scan { start: key(rows.start), end: key(rows.end), reverse: false };
         let mut found = BTreeMap::new();
         let mut take = |key: &[u8], value: &[u8]| {
             let row = std::str::from_utf8(&key[TABLE.len()..]).expect("text").parse().expect("a row");
@@ -420,8 +431,10 @@ impl Client {
             true
         };
         if !rows.is_empty() {
-            let rest = running.txn.scan(&scan, &mut take).await?;
-            assert!(rest.is_none(), "few rows are one chunk");
+            while let Some(rest) = running.txn.scan(&scan, &mut take).await? {
+                assert!(self.log.is_apart, "few rows are one chunk");
+                scan.start = rest;
+            }
         }
         for row in rows {
             let found = found.get(&row).copied();
@@ -570,7 +583,7 @@ pub fn stored(engine: &dyn Engine, row: Row) -> Vec<(Timestamp, Option<Version>)
 
 /// Nothing of a transaction is left behind when all have ended.
 pub fn assert_nothing_is_left(engine: &dyn Engine, db: &Db) {
-    assert_eq!(db.describe_locks(), "", "locks are left");
+    assert_eq!(db.describe_locks(), "", "locks are left on node {}", db.node());
     let prefix = local_keys::txn_records();
     let end = cairn_kv::encoding::prefix_end(&prefix);
     for (cf, start, end, what) in
@@ -591,7 +604,12 @@ pub fn judge(log: &Log, engine: &dyn Engine, collects: bool) -> Result<usize, Vi
             committed.push(undecided);
         }
     }
-    history::check(&BTreeMap::new(), &committed)?;
+    let gateways = log.gateways.lock().unwrap();
+    let know = |one: &Committed, other: &Committed| {
+        let is_one_gateway = gateways.get(&one.name) == gateways.get(&other.name);
+        !log.is_apart || is_one_gateway || history::share_row(one, other)
+    };
+    history::check_where(&BTreeMap::new(), &committed, know)?;
     agree_with_storage(engine, &committed, collects)?;
     Ok(committed.len())
 }

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_kv::seam::{Clock, NodeId, Runtime};
 use cairn_kv::sim::{Env, Link, Machine, SimNetwork};
 use cairn_raft::store::FIRST_RANGE;
@@ -118,6 +119,47 @@ impl Cluster {
             assert!(self.now_ms() - begun < limit_ms, "seed {seed}: nobody leads after {limit_ms} ms");
             self.sleep_ms(1).await;
         }
+    }
+
+    /// The node that serves a key, as soon as there is one.
+    pub async fn server_of(&self, key: &[u8], limit_ms: u64) -> usize {
+        let begun = self.now_ms();
+        loop {
+            let serves = |node: &usize| self.db(*node).is_some_and(|db| db.serves(key));
+            if let Some(server) = (0..NODES).find(serves) {
+                return server;
+            }
+            let seed = self.outside.seed;
+            assert!(self.now_ms() - begun < limit_ms, "seed {seed}: nobody serves {key:?}");
+            self.sleep_ms(1).await;
+        }
+    }
+
+    /// Has keys led apart from `at` on, by node `to`.
+    pub async fn split_apart(&self, at: &Bytes, to: usize) {
+        loop {
+            let server = self.server_of(at, 3_000).await;
+            let (db, at) = (self.db(server).expect("it serves"), at.clone());
+            match self.on(server, async move { db.split_apart(&at).await }).await {
+                Some(Ok(())) => break,
+                // The lease is about to move.
+                outcome => assert!(outcome.is_none_or(|done| done.is_err())),
+            }
+            self.sleep_ms(5).await;
+        }
+        while self.server_of(at, 3_000).await != to {
+            self.cede_key(at, to).await;
+            self.sleep_ms(5).await;
+        }
+    }
+
+    /// Gives what has a key to another node; false: that cannot be done now.
+    pub async fn cede_key(&self, key: &[u8], to: usize) -> bool {
+        let serves = |node: &usize| self.db(*node).is_some_and(|db| db.serves(key));
+        let Some(server) = (0..NODES).find(serves) else { return false };
+        let db = self.db(server).expect("it serves");
+        let captain = db.store().ranges().find(key).map_or(FIRST_RANGE, |range| range.captain());
+        self.on(server, async move { db.store().cede(captain, id(to)).await.is_ok() }).await == Some(true)
     }
 
     /// Moves the lease from one node to another; false: it cannot be moved now.

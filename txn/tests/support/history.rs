@@ -128,6 +128,15 @@ struct Digest {
 
 /// Checks a history. `initial` is what was there before.
 pub fn check(initial: &BTreeMap<Row, Contents>, history: &[Committed]) -> Result<(), Violation> {
+    check_where(initial, history, |_, _| true)
+}
+
+/// The same where real time counts only between those that `know` of one another.
+pub fn check_where(
+    initial: &BTreeMap<Row, Contents>,
+    history: &[Committed],
+    know: impl Fn(&Committed, &Committed) -> bool,
+) -> Result<(), Violation> {
     let mut order: Vec<usize> = (0..history.len()).collect();
     let digests: Vec<Digest> = history.iter().map(digest).collect::<Result<_, _>>()?;
     order.sort_by_key(|index| (history[*index].commit_ts, digests[*index].writes.is_empty()));
@@ -148,7 +157,7 @@ pub fn check(initial: &BTreeMap<Row, Contents>, history: &[Committed]) -> Result
     }
     for (earlier, one) in history.iter().enumerate() {
         for (later, other) in history.iter().enumerate() {
-            if one.ended.is_some_and(|ended| ended < other.began) {
+            if one.ended.is_some_and(|ended| ended < other.began) && know(one, other) {
                 graph.add(Some(earlier), Some(later), || "rt".into());
             }
         }
@@ -157,6 +166,18 @@ pub fn check(initial: &BTreeMap<Row, Contents>, history: &[Committed]) -> Result
         return Err(Violation::Stale(cycle));
     }
     replay(initial, history, &order, &digests)
+}
+
+/// Whether two transactions have looked at or written the same row.
+pub fn share_row(one: &Committed, other: &Committed) -> bool {
+    let rows = |of: &Committed| {
+        let rows = of.events.iter().filter_map(|event| match event {
+            Event::Read { row, .. } | Event::Write { row, .. } => Some(*row),
+            Event::Savepoint | Event::RollBack => None,
+        });
+        rows.collect::<BTreeSet<Row>>()
+    };
+    !rows(one).is_disjoint(&rows(other))
 }
 
 /// What a transaction left in each row that it wrote; none: it deleted it.

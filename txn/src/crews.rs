@@ -1,0 +1,209 @@
+//! The crews of a cluster, as a node's database knows them.
+//!
+//! A **crew** is a set of ranges that go by one lease, that of their *captain* ([`cairn_raft::Store::split_apart`]). Each crew has one
+//! leaseholder, which knows of the locks, latches and reads of its keys and of no others. There is one crew, with all keys, whose
+//! captain is the first range, until ranges are split apart; then a transaction may have to do with several leaseholders
+//! ([`crate::gateway::sides`]). What belongs to no range, as locks on objects, is the first crew's.
+//!
+//! Every node has replicas of all ranges, so its own descriptors say which crew has a key. They may be late: then the leaseholder that is
+//! asked refuses, as it knows its keys for certain ([`crate::leaseholder::keys`]), and the transaction runs again.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::{RangeId, Ranges};
+use parking_lot::RwLock;
+
+use crate::db::Target;
+use crate::gateway::remote::{Asked, RemoteLeaseholder};
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::commit::{TxnIdentity, changed_leaseholder};
+use crate::leaseholder::watched::Watch;
+use crate::wire::convert::malformed;
+use crate::wire::{Body, Draw, NodeId, Outcome};
+use crate::{CancelToken, Db, Scan, TxnError};
+
+/// Between two questions for a commit whose keys change hands.
+const TRY_AGAIN: Duration = Duration::from_millis(5);
+
+/// A crew, and where its leaseholder is.
+pub(crate) struct Crew {
+    pub(crate) captain: RangeId,
+    target: RwLock<Target>,
+    /// The way to its leaseholder on another node.
+    pub(crate) link: Arc<RemoteLeaseholder>,
+    /// Somebody follows its lease ([`crate::leaseholder::tenure`]).
+    is_followed: AtomicBool,
+}
+
+impl Crew {
+    pub(crate) fn new(link: Arc<RemoteLeaseholder>) -> Arc<Crew> {
+        let target = RwLock::new(Target::Remote(Arc::clone(&link)));
+        Arc::new(Crew { captain: link.captain(), target, link, is_followed: AtomicBool::new(false) })
+    }
+
+    /// Its lease is followed from now on; false: it was before.
+    pub(crate) fn begins_to_be_followed(&self) -> bool {
+        !self.is_followed.swap(true, Ordering::SeqCst)
+    }
+
+    /// Where requests go now.
+    #[inline]
+    pub(crate) fn target(&self) -> Target {
+        self.target.read().clone()
+    }
+
+    /// The same, to look at it for a moment.
+    #[inline]
+    pub(crate) fn with_target<T>(&self, look: impl FnOnce(&Target) -> T) -> T {
+        look(&self.target.read())
+    }
+
+    /// Its leaseholder, if that is on this node.
+    pub(crate) fn leaseholder(&self) -> Option<Arc<Leaseholder>> {
+        match self.target() {
+            Target::Local(leaseholder) => Some(leaseholder),
+            Target::Remote(_) => None,
+        }
+    }
+
+    /// Requests go to `target` from now on.
+    pub(crate) fn turn_to(&self, target: Target) {
+        *self.target.write() = target;
+    }
+
+    /// The tenure of `leaseholder` is over: requests go elsewhere.
+    pub(crate) fn turn_away(&self, leaseholder: &Leaseholder) {
+        self.turn_to(Target::Remote(Arc::clone(&self.link)));
+        leaseholder.end();
+    }
+
+    /// A timestamp of the leaseholder's clock, above all that was acknowledged there before. `expected`: it is of use only if the
+    /// watch is this, with nothing in flight.
+    pub(crate) async fn draw(
+        &self,
+        node: NodeId,
+        expected: Option<Watch>,
+        cancel: &CancelToken,
+    ) -> Result<Timestamp, TxnError> {
+        match self.target() {
+            Target::Local(leaseholder) => {
+                let drawn = leaseholder.draw().await?;
+                leaseholder.confirm_read(drawn, cancel).await?;
+                leaseholder.expect(node, expected)?;
+                Ok(drawn)
+            }
+            Target::Remote(link) => {
+                match link.look(None, Body::Draw(Draw {}), expected, cancel).await?.outcome {
+                    Outcome::Drawn(drawn) => Ok(Timestamp(drawn)),
+                    _ => Err(malformed()),
+                }
+            }
+        }
+    }
+}
+
+/// The parts of `[start, end)` in the order of their keys, each of one crew; `None`: not all of the keys are known here.
+pub(crate) fn parts_of(ranges: &Ranges, start: &Bytes, end: &Bytes) -> Option<Vec<(RangeId, Bytes, Bytes)>> {
+    let over = ranges.over(start, end)?;
+    let mut parts: Vec<(RangeId, Bytes, Bytes)> = Vec::new();
+    for range in over {
+        match parts.last_mut() {
+            Some((captain, _, behind)) if *captain == range.captain() => *behind = range.end.clone(),
+            _ => parts.push((range.captain(), range.start.clone(), range.end.clone())),
+        }
+    }
+    parts.first_mut()?.1 = start.clone();
+    parts.last_mut()?.2 = end.clone();
+    Some(parts)
+}
+
+impl Db {
+    /// Whether there are several crews, as far as is known here.
+    #[inline]
+    pub(crate) fn is_apart(&self) -> bool {
+        self.is_apart.load(Ordering::SeqCst)
+    }
+
+    /// The captain of the crew that has `key`.
+    pub(crate) fn captain_of(&self, key: &[u8]) -> RangeId {
+        let objects = &self.config.objects;
+        if !objects.is_empty() && key >= &objects[..] {
+            return FIRST_RANGE;
+        }
+        self.store().ranges().find(key).map_or(FIRST_RANGE, |range| range.captain())
+    }
+
+    /// The part of a scan with which it begins that is of one crew, and its captain.
+    pub(crate) fn first_part(&self, scan: &Scan) -> (RangeId, Scan) {
+        let Some(mut parts) = parts_of(&self.store().ranges(), &scan.start, &scan.end) else {
+            return (FIRST_RANGE, scan.clone());
+        };
+        let (captain, start, end) =
+            if scan.reverse { parts.pop().expect("there is one") } else { parts.swap_remove(0) };
+        (captain, Scan { start, end, reverse: scan.reverse })
+    }
+
+    /// The crew of a captain.
+    pub(crate) fn crew(&self, captain: RangeId) -> Arc<Crew> {
+        if captain == FIRST_RANGE {
+            return Arc::clone(&self.first);
+        }
+        if let Some(crew) = self.others.read().get(&captain) {
+            return Arc::clone(crew);
+        }
+        let mut others = self.others.write();
+        let crew = others.entry(captain).or_insert_with(|| Crew::new(self.first.link.beside(captain)));
+        self.is_apart.store(true, Ordering::SeqCst);
+        Arc::clone(crew)
+    }
+
+    /// The crew of a captain that somebody else names; `None`: it is not known here.
+    pub(crate) fn named_crew(&self, captain: RangeId) -> Option<Arc<Crew>> {
+        let is_captain = || self.store().descriptor(captain).is_some_and(|range| range.is_captain());
+        (captain == FIRST_RANGE || is_captain()).then(|| self.crew(captain))
+    }
+
+    /// What has become of a commit of which no more than `reason` is known: whoever has its anchor now can tell. `under`: the
+    /// captain and the sequence of the lease that it was proposed under, if that may be in force; one of another captain is later.
+    pub(crate) async fn find_commit(
+        &self,
+        identity: &TxnIdentity,
+        under: Option<(RangeId, u64)>,
+        reason: String,
+        cancel: &CancelToken,
+    ) -> Result<Timestamp, TxnError> {
+        loop {
+            let crew = self.crew(self.captain_of(&identity.anchor));
+            let lease = under.filter(|(captain, _)| *captain == crew.captain).map_or(0, |(_, lease)| lease);
+            match crew.link.find_commit(identity, lease, cancel).await {
+                Asked::Committed(ts) => return Ok(ts),
+                Asked::Refused => return Err(changed_leaseholder()),
+                Asked::Unknown => return Err(TxnError::Ambiguous(reason)),
+                // This node is about to hear of it, too.
+                Asked::Elsewhere => self.store().env().runtime.sleep(TRY_AGAIN).await,
+            }
+        }
+    }
+
+    /// All crews, the first one first.
+    pub(crate) fn crews(&self) -> Vec<Arc<Crew>> {
+        if self.store().is_split() {
+            for captain in self.store().ranges().captains() {
+                self.crew(*captain);
+            }
+        }
+        let others = self.others.read();
+        std::iter::once(&self.first).chain(others.values()).map(Arc::clone).collect()
+    }
+
+    /// The leaseholders on this node.
+    pub(crate) fn leaseholders(&self) -> Vec<Arc<Leaseholder>> {
+        let others = self.others.read();
+        std::iter::once(&self.first).chain(others.values()).filter_map(|crew| crew.leaseholder()).collect()
+    }
+}

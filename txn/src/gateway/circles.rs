@@ -1,0 +1,150 @@
+//! Circles of waiting transactions over several leaseholders.
+//!
+//! Each lock table breaks the circles that it can see. What lies between two of them nobody sees but who asks for both: so whoever has waited
+//! for a lock for a while, in a cluster with several crews, looks at the locks of all, and again, as what one leaseholder tells may be over
+//! when another one does. Of a circle that is there both times the youngest session fails. Since every one in it looks, and finds itself in some
+//! circle, the youngest of all does fail.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use crate::leaseholder::lock_table::LockEntry;
+use crate::wire::NodeId;
+use crate::{CancelToken, Db, TxnError, TxnOptions};
+
+/// For so long nobody looks, and between two looks at most.
+const FIRST_LOOK: Duration = Duration::from_millis(50);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// A session: its transactions are one where they wait.
+type Session = (NodeId, u64);
+
+/// Who waits for the next one, with which lock; the last one waits for the first.
+#[derive(PartialEq, Eq)]
+struct Circle(Vec<(Session, LockEntry)>);
+
+/// Waits for a lock, and fails if that would be for ever.
+pub(crate) async fn unless_in_circle<T>(
+    db: &Db,
+    options: &TxnOptions,
+    waits: impl Future<Output = Result<T, TxnError>>,
+) -> Result<T, TxnError> {
+    if !db.is_apart() || options.session == 0 {
+        return waits.await;
+    }
+    tokio::select! {
+        biased;
+        outcome = waits => outcome,
+        cycle = find_own(db, (db.node, options.session)) => Err(TxnError::Deadlock { cycle }),
+    }
+}
+
+/// Completes when a session has to break a circle; tells of that.
+async fn find_own(db: &Db, own: Session) -> String {
+    let mut pause = FIRST_LOOK;
+    loop {
+        db.store().env().runtime.sleep(pause).await;
+        pause = (pause * 2).min(LONGEST_PAUSE);
+        let Some(circle) = look(db, own).await else { continue };
+        if look(db, own).await.is_some_and(|again| again == circle) && circle.youngest() == own {
+            return circle.tell();
+        }
+    }
+}
+
+async fn look(db: &Db, own: Session) -> Option<Circle> {
+    let locks = db.all_locks(&CancelToken::default()).await.ok()?;
+    Circle::through(own, &locks)
+}
+
+impl Circle {
+    /// A shortest one through a session.
+    fn through(own: Session, locks: &[LockEntry]) -> Option<Circle> {
+        let session = |lock: &LockEntry| (lock.who.node, lock.who.session);
+        let waiting = locks.iter().enumerate().filter(|(_, lock)| !lock.granted && lock.who.session != 0);
+        let waiting: BTreeMap<Session, usize> = waiting.map(|(at, lock)| (session(lock), at)).collect();
+        // Who was reached from whom.
+        let (mut reached, mut next) = (vec![(own, 0)], 0);
+        while let Some((waiter, _)) = reached.get(next).copied() {
+            if let Some(at) = waiting.get(&waiter) {
+                for blocker in LockEntry::blockers(locks, *at).map(session) {
+                    if blocker == own {
+                        let mut circle = Vec::new();
+                        let mut from = next;
+                        loop {
+                            let (member, before) = reached[from];
+                            circle.push((member, locks[waiting[&member]].clone()));
+                            if from == 0 {
+                                circle.reverse();
+                                return Some(Circle(circle));
+                            }
+                            from = before;
+                        }
+                    }
+                    if reached.iter().all(|(known, _)| *known != blocker) {
+                        reached.push((blocker, next));
+                    }
+                }
+            }
+            next += 1;
+        }
+        None
+    }
+
+    fn youngest(&self) -> Session {
+        let sessions = self.0.iter().map(|((node, session), _)| (*session, *node));
+        let (session, node) = sessions.max().expect("it has members");
+        (node, session)
+    }
+
+    fn tell(&self) -> String {
+        let mut text = String::new();
+        for (position, ((_, session), lock)) in self.0.iter().enumerate() {
+            let (_, by) = self.0[(position + 1) % self.0.len()].0;
+            let (strength, key) = (lock.strength.name(), lock.key.escape_ascii());
+            let end = if position + 1 < self.0.len() { "\n" } else { "" };
+            let _ = write!(
+                text,
+                "Session {session} waits for {strength} on key {key}; blocked by session {by}.{end}"
+            );
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::LockStrength;
+    use crate::leaseholder::lock_table::Requester;
+
+    fn lock(key: &'static str, node: NodeId, session: u64, granted: bool) -> LockEntry {
+        let (key, who) = (Bytes::from_static(key.as_bytes()), Requester { owner: session, session, node });
+        LockEntry { key, who, strength: LockStrength::Exclusive, granted }
+    }
+
+    #[test]
+    fn finds_whom_a_session_waits_for_in_vain() {
+        let mut locks = vec![
+            lock("a", 1, 5, true),
+            lock("a", 2, 7, false),
+            lock("m", 2, 7, true),
+            lock("m", 3, 6, false),
+            lock("t", 3, 6, true),
+        ];
+        assert!(Circle::through((1, 5), &locks).is_none());
+        locks.push(lock("t", 1, 5, false));
+        locks.push(lock("t", 1, 4, false));
+        assert!(Circle::through((1, 4), &locks).is_none(), "it waits behind one");
+        for own in [(1, 5), (2, 7), (3, 6)] {
+            let circle = Circle::through(own, &locks).expect("there is one");
+            assert_eq!((circle.0.len(), circle.youngest(), circle.0[0].0), (3, (2, 7), own));
+        }
+        let told = Circle::through((1, 5), &locks).expect("there is one").tell();
+        assert!(told.starts_with("Session 5 waits for"), "{told}");
+        assert!(told.contains("on key t; blocked by session 6.\nSession 6"), "{told}");
+    }
+}

@@ -1,0 +1,180 @@
+//! The gateway's part in commits over several crews: it has the leaseholders prepare, settle and decide. What each of this means, and why it is right,
+//! [`crate::leaseholder::prepared`] tells.
+//!
+//! A transaction that has to do with one leaseholder only when it commits never comes here.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_raft::RangeId;
+use futures_util::future::join_all;
+
+use super::buffer::Entry;
+use super::circles::unless_in_circle;
+use super::participant::{Asking, Settling, Writes};
+use super::sides::{AnySide, Side};
+use crate::leaseholder::admit::behind;
+use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
+use crate::{Txn, TxnError};
+
+/// What a transaction commits, by the captains of the crews that have the keys.
+pub(crate) type WritesByCrew = BTreeMap<RangeId, Vec<KeyWrite>>;
+
+/// A commit over several crews.
+struct Crossing {
+    identity: TxnIdentity,
+    read_ts: Timestamp,
+    writes: WritesByCrew,
+    /// None of the keys may exist.
+    absent: bool,
+}
+
+impl Txn {
+    /// Commits what is buffered, whosever the keys are.
+    pub(crate) async fn commit_apart(&mut self) -> Result<Timestamp, TxnError> {
+        let mut entries: BTreeMap<RangeId, Vec<(Bytes, Entry)>> = BTreeMap::new();
+        for (key, entry) in self.buffer.take() {
+            entries.entry(self.db.captain_of(&key)).or_default().push((key, entry));
+        }
+        if entries.is_empty() {
+            return self.end_apart().await;
+        }
+        let mut writes = WritesByCrew::new();
+        for (captain, entries) in entries {
+            self.turn(captain)?;
+            writes.insert(captain, self.writes_of(entries));
+        }
+        self.commit_by_crew(writes, false).await
+    }
+
+    /// Ends a transaction that has written nothing.
+    async fn end_apart(&mut self) -> Result<Timestamp, TxnError> {
+        let read_ts = self.read_ts;
+        let (asking, sides) = self.sides();
+        for side in sides {
+            let has_seen = side.locks.iter().any(|lock| lock.seen.is_some());
+            let confirm_at = if has_seen { read_ts } else { Timestamp::ZERO };
+            side.participant.end(&asking, side.locks, confirm_at).await?;
+        }
+        Ok(read_ts)
+    }
+
+    /// Commits writes, ascending by key and not none.
+    pub(crate) async fn commit_by_crew(
+        &mut self,
+        mut writes: WritesByCrew,
+        absent: bool,
+    ) -> Result<Timestamp, TxnError> {
+        // The first crew decides where it has writes: schema changes are counted before their locks go.
+        let (anchor, anchored) = writes.first_key_value().expect("there are writes");
+        let (anchor, identity_key) = (*anchor, anchored[0].key.clone());
+        self.turn(anchor)?;
+        if writes.len() == 1 && self.aside.iter().all(Side::has_no_part) {
+            let (_, keys) = writes.pop_first().expect("there are some");
+            return self.commit_keys_here(keys, absent).await;
+        }
+        if self.wants_snapshot {
+            self.draw_apart().await?;
+        }
+        // With a snapshot each has a side from then on, also where there is nothing but writes.
+        for captain in writes.keys().rev() {
+            self.turn(*captain)?;
+        }
+        let (identity, read_ts) = (self.new_identity(identity_key), self.read_ts);
+        let crossing = Crossing { identity, read_ts, writes, absent };
+        let (asking, mut sides) = self.sides();
+        for side in &mut sides {
+            side.earlier_reads.append(side.reads);
+        }
+        let outcome = crossing.commit(&asking, &mut sides).await;
+        match &outcome {
+            Ok(commit_ts) => {
+                for side in sides.iter_mut().filter(|side| side.captain != anchor) {
+                    side.participant.has_committed(*commit_ts);
+                }
+            }
+            // It may start over, with the locks that it has.
+            Err(TxnError::Retry { .. }) => {
+                crossing.give_up(&asking, &mut sides).await;
+            }
+            Err(_) => {}
+        }
+        outcome
+    }
+}
+
+impl Crossing {
+    fn writes_to(&self, side: &AnySide<'_>) -> Option<Writes> {
+        let keys = self.writes.get(&side.captain)?.clone();
+        Some(Writes { identity: self.identity.clone(), read_ts: self.read_ts, keys, absent: self.absent })
+    }
+
+    async fn commit(&self, asking: &Asking<'_>, sides: &mut [AnySide<'_>]) -> Result<Timestamp, TxnError> {
+        let has_side = |captain: &RangeId| sides.iter().any(|side| side.captain == *captain);
+        assert!(self.writes.keys().all(has_side), "nothing that is written is left out");
+        let commit_ts = self.prepare(asking, sides).await?;
+        let anchor = *self.writes.first_key_value().expect("there are writes").0;
+        let settling = |side: &AnySide<'_>| Settling {
+            read_ts: self.read_ts,
+            commit_ts,
+            lays: side.captain != anchor && self.writes.contains_key(&side.captain),
+        };
+        // All at once: each may wait for one that waits for this transaction elsewhere.
+        let has_part = |side: &AnySide<'_>| {
+            let rests_on_it = side.locks.iter().next().is_some() || !side.earlier_reads.is_empty();
+            rests_on_it || self.writes.contains_key(&side.captain)
+        };
+        let settled = join_all(sides.iter_mut().filter(|side| has_part(side)).map(|side| {
+            let settling = settling(side);
+            side.participant.settle(asking, side.locks, side.earlier_reads, settling)
+        }));
+        settled.await.into_iter().collect::<Result<(), TxnError>>()?;
+        let elsewhere = self.writes.iter().filter(|(captain, _)| **captain != anchor).map(|(_, writes)| {
+            let last = &writes.last().expect("never empty").key;
+            (writes[0].key.clone(), Bytes::from(behind(last)))
+        });
+        let decides = sides.iter_mut().find(|side| side.captain == anchor).expect("it has turned there");
+        decides.participant.decide(asking, &self.identity, elsewhere.collect()).await
+    }
+
+    /// Has all writes latched; returns the lowest timestamp at which they can be committed.
+    async fn prepare(&self, asking: &Asking<'_>, sides: &mut [AnySide<'_>]) -> Result<Timestamp, TxnError> {
+        // Whoever is alone, or has been in the way, is waited for while nothing is latched elsewhere.
+        let mut awaited = (self.writes.len() == 1).then(|| *self.writes.first_key_value().expect("one").0);
+        loop {
+            let first = self.prepare_at(asking, sides, |side| Some(side) == awaited, true);
+            let mut prepared = unless_in_circle(asking.db, asking.options, first).await?;
+            prepared.extend(self.prepare_at(asking, sides, |side| Some(side) != awaited, false).await?);
+            let busy = prepared.iter().find(|(_, ts)| ts.is_none()).map(|(captain, _)| *captain);
+            if busy.is_none() {
+                let chosen = prepared.into_iter().filter_map(|(_, ts)| ts);
+                return Ok(chosen.fold(self.read_ts, Timestamp::max));
+            }
+            self.give_up(asking, sides).await;
+            awaited = busy;
+        }
+    }
+
+    /// The same at some of the sides; `None`: others are in the way there.
+    async fn prepare_at(
+        &self,
+        asking: &Asking<'_>,
+        sides: &mut [AnySide<'_>],
+        is_meant: impl Fn(RangeId) -> bool,
+        waits: bool,
+    ) -> Result<Vec<(RangeId, Option<Timestamp>)>, TxnError> {
+        let meant = sides.iter_mut().filter(|side| is_meant(side.captain));
+        let writes = meant.filter_map(|side| Some((self.writes_to(side)?, side)));
+        let prepared = join_all(writes.map(|(writes, side)| async move {
+            let prepared = side.participant.prepare(asking, side.locks, side.earlier_reads, writes, waits);
+            prepared.await.map(|ts| (side.captain, ts))
+        }));
+        prepared.await.into_iter().collect()
+    }
+
+    /// Nothing of it is latched any more, or will be soon.
+    async fn give_up(&self, asking: &Asking<'_>, sides: &mut [AnySide<'_>]) {
+        join_all(sides.iter_mut().map(|side| side.participant.give_up_prepared(asking, side.locks))).await;
+    }
+}

@@ -1,0 +1,245 @@
+//! A transaction that has to do with several crews ([`crate::crews`]).
+//!
+//! It has a participant at each, with its locks and reads there: a *side*. The transaction's fields are those of the side that it
+//! deals with now; before each operation it turns to the one that has the key, which costs a look at one flag while there is one crew only.
+//!
+//! **Snapshots.** No leaseholder knows of all commits. So a snapshot is read only where it is *readable*: where it lies above the leaseholder's clock, as that
+//! was after the transaction (at READ COMMITTED the statement) had begun. Then it contains all that was acknowledged before, of the
+//! keys there, and there is nothing uncertain to look through.
+//!
+//! - SERIALIZABLE draws it at the first leaseholder that it reads at. At each further one it draws again, and moves there if nothing that
+//!   it has read elsewhere has changed since.
+//! - The other levels cannot move a snapshot that was read at, and draw it above the clocks of all.
+//! - What was planned without locks needs a snapshot that is drawn under the watch, which the first crew's leaseholder knows alone. That
+//!   one comes last: each request shows the clock that has passed what was drawn before.
+//!
+//! So transactions are serializable, and real time is kept between those that share a key or a gateway: between others nothing says
+//! who came first.
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_raft::RangeId;
+use cairn_raft::store::FIRST_RANGE;
+use futures_util::future::try_join_all;
+
+use super::held_locks::HeldLocks;
+use super::participant::{Asking, Participant};
+use super::read_set::ReadSet;
+use crate::leaseholder::live::Pin;
+use crate::{Db, Isolation, Scan, Txn, TxnError, TxnOptions};
+
+/// What a transaction has at one leaseholder while it deals with another one.
+pub(crate) struct Side {
+    pub(crate) captain: RangeId,
+    pub(crate) participant: Participant,
+    /// The transaction's snapshot can be read there.
+    pub(crate) is_readable: bool,
+    pub(crate) pin: Option<Pin>,
+    pub(crate) locks: HeldLocks,
+    pub(crate) earlier_reads: ReadSet,
+    pub(crate) reads: ReadSet,
+}
+
+/// A side, whether the transaction deals with it now or not.
+pub(crate) struct AnySide<'a> {
+    pub(crate) captain: RangeId,
+    pub(crate) participant: &'a mut Participant,
+    pub(crate) locks: &'a mut HeldLocks,
+    pub(crate) earlier_reads: &'a mut ReadSet,
+    pub(crate) reads: &'a mut ReadSet,
+}
+
+impl Side {
+    fn new(db: &Db, captain: RangeId, options: &TxnOptions) -> Side {
+        // One that was drawn above all clocks is, also where a crew was split from another one since.
+        let is_readable = is_drawn_everywhere(db, options) || options.as_of.is_some();
+        Side {
+            captain,
+            participant: Participant::at(db.crew(captain).target(), db, options),
+            is_readable,
+            pin: None,
+            locks: HeldLocks::default(),
+            earlier_reads: ReadSet::default(),
+            reads: ReadSet::default(),
+        }
+    }
+
+    /// Whether the transaction has nothing there.
+    fn is_idle(&self) -> bool {
+        self.has_no_part() && self.pin.is_none() && !self.participant.has_begun()
+    }
+
+    /// Whether the transaction rests on nothing there.
+    pub(crate) fn has_no_part(&self) -> bool {
+        self.locks.iter().next().is_none() && self.reads.is_empty() && self.earlier_reads.is_empty()
+    }
+}
+
+/// Whether snapshots are drawn above the clocks of all leaseholders.
+fn is_drawn_everywhere(db: &Db, options: &TxnOptions) -> bool {
+    options.isolation != Isolation::Serializable || db.faults().one_clock
+}
+
+/// What cannot be done over several crews yet.
+pub(crate) fn too_large_for_crews() -> TxnError {
+    TxnError::Unsupported("a transaction larger than memory over ranges that are led apart".into())
+}
+
+impl Txn {
+    /// Turns to who has `key`.
+    #[inline]
+    pub(crate) fn turn_to(&mut self, key: &[u8]) -> Result<(), TxnError> {
+        if self.db.is_apart() { self.turn(self.db.captain_of(key)) } else { Ok(()) }
+    }
+
+    /// Turns to a crew's leaseholder.
+    pub(crate) fn turn(&mut self, captain: RangeId) -> Result<(), TxnError> {
+        if captain == self.captain {
+            return Ok(());
+        }
+        if self.intents.is_some() {
+            return Err(too_large_for_crews());
+        }
+        let at = self.aside.iter().position(|side| side.captain == captain).unwrap_or_else(|| {
+            self.aside.push(Side::new(&self.db, captain, &self.options));
+            self.aside.len() - 1
+        });
+        self.swap(at);
+        if self.aside[at].is_idle() {
+            self.aside.swap_remove(at);
+        }
+        if self.pin.is_none() && !self.wants_snapshot {
+            let read_ts = self.read_ts;
+            let pin = self.live().pin_at(read_ts);
+            self.pin = Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?);
+        }
+        Ok(())
+    }
+
+    /// The side that was put aside at this place is the present one, and the other way round.
+    pub(crate) fn swap(&mut self, at: usize) {
+        let side = &mut self.aside[at];
+        std::mem::swap(&mut self.captain, &mut side.captain);
+        std::mem::swap(&mut self.participant, &mut side.participant);
+        std::mem::swap(&mut self.is_readable, &mut side.is_readable);
+        std::mem::swap(&mut self.pin, &mut side.pin);
+        std::mem::swap(&mut self.locks, &mut side.locks);
+        std::mem::swap(&mut self.earlier_reads, &mut side.earlier_reads);
+        std::mem::swap(&mut self.reads, &mut side.reads);
+    }
+
+    /// All sides, and what a request to any of them says.
+    pub(crate) fn sides(&mut self) -> (Asking<'_>, Vec<AnySide<'_>>) {
+        let asking = Asking {
+            db: &self.db,
+            options: &self.options,
+            intents: self.intents.as_deref(),
+            seq: self.read_seq,
+            expected: None,
+            searches: false,
+        };
+        let present = AnySide {
+            captain: self.captain,
+            participant: &mut self.participant,
+            locks: &mut self.locks,
+            earlier_reads: &mut self.earlier_reads,
+            reads: &mut self.reads,
+        };
+        let aside = self.aside.iter_mut().map(|side| AnySide {
+            captain: side.captain,
+            participant: &mut side.participant,
+            locks: &mut side.locks,
+            earlier_reads: &mut side.earlier_reads,
+            reads: &mut side.reads,
+        });
+        (asking, std::iter::once(present).chain(aside).collect())
+    }
+
+    /// Turns to who has the beginning of a scan; returns what of it that one has.
+    pub(crate) fn turn_to_scan(&mut self, scan: &Scan) -> Result<Option<Scan>, TxnError> {
+        if !self.db.is_apart() {
+            return Ok(None);
+        }
+        let (captain, part) = self.db.first_part(scan);
+        self.turn(captain)?;
+        Ok(Some(part))
+    }
+
+    /// Those of some keys, from the first one on, that one leaseholder has.
+    pub(crate) fn of_one_crew<'k>(&self, keys: &'k [Bytes], captain: RangeId) -> &'k [Bytes] {
+        if !self.db.is_apart() {
+            return keys;
+        }
+        let others = keys.iter().position(|key| self.db.captain_of(key) != captain);
+        &keys[..others.unwrap_or(keys.len())]
+    }
+
+    /// A transaction is about to outgrow memory: all that it has, and what it writes, has to be of one crew.
+    pub(crate) fn stay_in_one_crew<'k>(
+        &mut self,
+        mut keys: impl Iterator<Item = &'k Bytes>,
+    ) -> Result<(), TxnError> {
+        if !self.db.is_apart() {
+            return Ok(());
+        }
+        let Some(first) = keys.next() else { return Ok(()) };
+        let captain = self.db.captain_of(first);
+        self.turn(captain)?;
+        let is_alone = self.aside.iter().all(Side::has_no_part);
+        if is_alone && keys.all(|key| self.db.captain_of(key) == captain) {
+            Ok(())
+        } else {
+            Err(too_large_for_crews())
+        }
+    }
+
+    /// Draws the snapshot, or moves it to where it can be read at the present side.
+    pub(crate) async fn draw_apart(&mut self) -> Result<Timestamp, TxnError> {
+        self.pin_something().await?;
+        let drawn = self.draw_over_crews(self.options.isolation != Isolation::Serializable).await?;
+        if self.wants_snapshot {
+            self.take_drawn(drawn)?;
+            let everywhere = is_drawn_everywhere(&self.db, &self.options);
+            self.aside.iter_mut().for_each(|side| side.is_readable = everywhere);
+            if self.options.isolation != Isolation::Serializable {
+                // It does not move: all leaseholders keep from now on what may be read there much later.
+                let here = self.captain;
+                for crew in self.db.crews() {
+                    self.turn(crew.captain)?;
+                }
+                self.turn(here)?;
+            }
+        } else {
+            self.refresh_sides(drawn).await?;
+        }
+        self.is_readable = true;
+        Ok(drawn)
+    }
+
+    /// A timestamp above the clock of the present leaseholder, or of all.
+    pub(crate) async fn draw_over_crews(&self, of_all: bool) -> Result<Timestamp, TxnError> {
+        let (db, cancel, expected) = (&self.db, &self.options.cancel, self.expected);
+        let crews = if of_all { db.crews() } else { vec![db.crew(self.captain)] };
+        let is_last = |captain: RangeId| captain == FIRST_RANGE && expected.is_some();
+        let draws = crews.iter().filter(|crew| !is_last(crew.captain));
+        let drawn = try_join_all(draws.map(|crew| crew.draw(db.node, None, cancel))).await?;
+        if expected.is_some() {
+            return db.first.draw(db.node, expected, cancel).await;
+        }
+        Ok(drawn.into_iter().max().expect("there is a crew"))
+    }
+
+    /// Moves a snapshot to `upto`, if nothing that was read anywhere has changed up to there.
+    pub(crate) async fn refresh_sides(&mut self, upto: Timestamp) -> Result<(), TxnError> {
+        let after = self.read_ts;
+        let (asking, sides) = self.sides();
+        for side in sides {
+            let reads = [side.earlier_reads, side.reads];
+            if reads.iter().any(|reads| !reads.is_empty()) {
+                side.participant.refresh(&asking, reads, (after, upto)).await?;
+            }
+        }
+        self.read_ts = upto;
+        Ok(())
+    }
+}

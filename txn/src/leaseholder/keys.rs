@@ -1,0 +1,130 @@
+//! The keys of a leaseholder: those of its crew ([`crate::crews`]).
+//!
+//! They are the same for its whole tenure. Whoever has a range split apart gives the lease up first; so whatever was read and
+//! locked under it was of these keys, and nobody else could change them meanwhile (R23). Requests of this node's own gateway are for its
+//! keys, as the gateway has read the same descriptors, or later ones, and then the tenure is over. Those of others may be late.
+
+use bytes::Bytes;
+use cairn_kv::version::in_span;
+use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::{RangeId, Ranges};
+
+use super::Leaseholder;
+use crate::wire::{Body, Reads, Span, Write};
+
+/// Where there are several crews, the keys of one.
+pub struct Keys {
+    /// Ascending, with gaps between them.
+    spans: Vec<(Bytes, Bytes)>,
+    /// The first key that stands for an object, if these are its.
+    objects: Option<Bytes>,
+}
+
+impl Keys {
+    /// The keys of a captain's crew; `None`: there is no other one.
+    pub fn of(ranges: &Ranges, captain: RangeId, objects: &Bytes) -> Option<Keys> {
+        if ranges.captains() == [captain] {
+            return None;
+        }
+        let spans = ranges.of_crew(captain);
+        let objects = (captain == FIRST_RANGE && !objects.is_empty()).then(|| objects.clone());
+        Some(Keys { spans, objects })
+    }
+
+    fn have(&self, key: &[u8]) -> bool {
+        self.spans.iter().any(|(start, end)| in_span(key, start, end))
+            || self.objects.as_ref().is_some_and(|first| key >= &first[..])
+    }
+
+    fn have_span(&self, start: &[u8], end: &[u8]) -> bool {
+        self.spans.iter().any(|(from, to)| {
+            in_span(start, from, to) && (to.is_empty() || !end.is_empty() && end <= &to[..])
+        })
+    }
+
+    fn have_reads(&self, reads: &Reads) -> bool {
+        let mut spans = reads.spans.iter().chain(reads.looks.iter().map(|look| &look.span));
+        let mut points = reads.points.iter().chain(&reads.present);
+        points.all(|point| self.have(&point.key)) && spans.all(|span| self.have_span(&span.start, &span.end))
+    }
+
+    fn have_writes(&self, writes: &[Write]) -> bool {
+        writes.iter().all(|write| self.have(&write.key))
+    }
+
+    /// Whether all that is asked for is theirs.
+    pub fn are_asked_for(&self, body: &Body) -> bool {
+        let span = |Span { start, end }: &Span| self.have_span(start, end);
+        match body {
+            Body::Points(points) => points.keys.iter().all(|key| self.have(key)),
+            Body::Chunk(chunk) => span(&chunk.span),
+            Body::Refresh(refresh) => self.have_reads(&refresh.reads),
+            Body::Lock(lock) => self.have(&lock.key),
+            Body::LockSome(some) => some.keys.iter().all(|key| self.have(key)),
+            Body::Release(release) => release.locks.iter().all(|lock| self.have(&lock.key)),
+            Body::Stage(stage) => self.have_reads(&stage.reads),
+            Body::WriteIntents(write) => self.have_writes(&write.writes),
+            Body::Commit(commit) => self.have_writes(&commit.writes) && self.have_reads(&commit.reads),
+            Body::CommitIntents(commit) => self.have_reads(&commit.reads),
+            Body::Prepare(prepare) => {
+                self.have_writes(&prepare.commit.writes) && self.have_reads(&prepare.commit.reads)
+            }
+            Body::Settle(settle) => self.have_reads(&settle.reads),
+            // That something is not there says who has to know.
+            Body::Decide(decide) => self.have(&decide.identity.anchor),
+            Body::FindCommit(find) => self.have(&find.identity.anchor),
+            Body::AskOutcome(identity) => self.have(&identity.anchor),
+            Body::Split(split) | Body::Merge(split) => self.have(&split.key),
+            Body::Clear(clear) => span(&clear.span),
+            Body::Conclude(conclude) => span(&conclude.span),
+            Body::CollectGarbage(collect) => collect.spans.iter().all(span),
+            _ => true,
+        }
+    }
+}
+
+impl Leaseholder {
+    /// Whether a key is one of its own.
+    #[inline]
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.have(key))
+    }
+
+    /// Whether all keys of `[start, end)` are its own.
+    pub fn has_span(&self, start: &[u8], end: &[u8]) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.have_span(start, end))
+    }
+
+    /// What of `[start, end)` is its own.
+    pub(super) fn own_parts(&self, start: &Bytes, end: &Bytes) -> Vec<(Bytes, Bytes)> {
+        let Some(keys) = &self.keys else { return vec![(start.clone(), end.clone())] };
+        let parts = keys.spans.iter().filter_map(|(from, to)| {
+            let start = from.max(start).clone();
+            let end = match (to.is_empty(), end.is_empty()) {
+                (true, _) => end.clone(),
+                (false, true) => to.clone(),
+                (false, false) => to.min(end).clone(),
+            };
+            (end.is_empty() || start < end).then_some((start, end))
+        });
+        parts.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bytes(text: &'static str) -> Bytes {
+        Bytes::from_static(text.as_bytes())
+    }
+
+    #[test]
+    fn tells_its_own_from_others() {
+        let spans = vec![(bytes(""), bytes("c")), (bytes("m"), bytes(""))];
+        let keys = Keys { spans, objects: None };
+        assert!(keys.have(b"b") && !keys.have(b"c") && keys.have(b"m") && keys.have(b"z"));
+        assert!(keys.have_span(b"a", b"c") && !keys.have_span(b"a", b"d") && !keys.have_span(b"a", b""));
+        assert!(keys.have_span(b"m", b"") && keys.have_span(b"n", b"o") && !keys.have_span(b"l", b"o"));
+    }
+}

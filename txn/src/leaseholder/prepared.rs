@@ -1,0 +1,616 @@
+//! Commits over several crews: two-phase commit.
+//!
+//! Each crew has a leaseholder of its own ([`crate::crews`]). Where a transaction has written at several of them, or has written at one and
+//! read or locked at others, its gateway has them commit together ([`crate::gateway::over_crews`]):
+//!
+//! 1. **Prepare.** Each leaseholder with writes latches and validates them, and chooses a timestamp above every read and every version of
+//!    their keys: steps 1 to 3 of any commit ([`super::commit`]).
+//! 2. **Settle.** The greatest of these is the commit's. Each leaseholder that the transaction has anything at raises its latches to it, and
+//!    makes sure that at this timestamp all is true that the transaction rests on there: reads, references, and that it still has its locks. Then
+//!    those with writes lay them as intents, all but the one that has the *anchor*.
+//! 3. **Decide.** That one's own values, the marker (R7) and a record that names the spans of the others' intents are one entry of its log:
+//!    there the transaction commits, or nowhere. The client has its answer.
+//! 4. **Conclude.** The intents become versions, and their latches go. When that is so everywhere the record goes.
+//!
+//! Where one leaseholder alone has writes, there are no intents, and no record: it is its commit as ever.
+//!
+//! # Why readers see all of it or nothing
+//!
+//! A key is latched from before its leaseholder chooses a timestamp until its version is in place. Whoever reads it at or above the
+//! timestamp at which it is held waits ([`super::latch`]), and every read below was there before that was chosen, or does not matter. Raising it
+//! lets readers in between pass, which have seen nothing yet. So nobody ever meets such an intent, at any leaseholder, under whatever
+//! lease: **who gains a lease latches the keys of others' intents, at their timestamps, before it serves anything**. Exactly the keys
+//! are latched, what lies between is no concern (R21). The clocks of all leaseholders that took part have passed the timestamp, so whoever
+//! draws a snapshot there after the answer sees the transaction.
+//!
+//! # Why nobody waits in a circle
+//!
+//! Who prepares waits for nobody while it has latches anywhere: where others are in its way it lets go of all, waits there, and begins anew. Who settles
+//! waits only for those that are held at lower timestamps, at each leaseholder at once. One that is held lower there than where it will
+//! commit is raised soon, as settling it waits for nothing before that; then who waits for it looks again. With equal timestamps, which
+//! two clocks can have given out, each would wait for the other: such a commit fails.
+//!
+//! # Who dies
+//!
+//! **Only the record ends the transaction (R17)**, and only the leaseholder under whose lease the anchor was prepared can write it: that takes
+//! what is latched there, in memory. So whoever asks the anchor's present leaseholder how the transaction has ended finds it prepared, and waits; or finds
+//! the record; or neither, and then there will never be one. For the record stays until every intent is known to be gone, and none is laid
+//! before the anchor is prepared. No marks are needed (R15, R25).
+//!
+//! - **The coordinator**, or its word: a leaseholder that it has left ends what was prepared. Without intents nothing is left to do. With them it asks
+//!   the anchor. The anchor's own part, if it was not to be decided yet, never is: others learn then that the transaction has failed.
+//! - **A leaseholder with intents**: if these are not all there, settling has failed, and so has the transaction. Else they are
+//!   found by the next one, which latches them and asks the anchor.
+//! - **The anchor's leaseholder**, before the entry is committed: the next one finds no record. After it: it finds the record, and has the
+//!   others conclude. The gateway learns from the marker.
+//! - **The word to conclude** may be late or come twice: what has ended is not ended again, as a transaction's identity is never used twice.
+//!   It is for a span, which its leaseholder must have as a whole. So where a range was split apart in between, both crews are asked.
+//!
+//! A large transaction, whose intents are laid while it goes on, has to do with one crew only, as yet.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
+use cairn_kv::engine::Cf;
+use cairn_kv::mvcc::TxnId;
+use cairn_kv::{Timestamp, local_keys};
+use cairn_raft::ProposeError;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::admit::behind;
+use super::commit::{Choice, KeyWrite, TxnIdentity, changed_leaseholder};
+use super::latch::{LatchGuard, LatchSet};
+use super::lock::{Patience, TakenLock};
+use super::lock_table::Requester;
+use super::propose::given_up;
+use super::ranges::{intents, propose_apart, resolution};
+use super::record::{RecordSpan, RecordStatus, TxnRecord};
+use super::slot::KeyHash;
+use super::{Leaseholder, Own};
+use crate::crews::parts_of;
+use crate::gateway::held_locks::HeldLock;
+use crate::gateway::read_set::ReadSet;
+use crate::wire::convert::malformed;
+use crate::wire::{Body, Conclude, NodeId, Outcome, Span};
+use crate::{CancelToken, Isolation, TxnError};
+
+/// Between two attempts where another leaseholder, or most replicas, are out of reach.
+const TRY_AGAIN: Duration = Duration::from_millis(20);
+
+/// What a transaction is about to commit here, together with what it has elsewhere.
+pub struct Prepared {
+    identity: TxnIdentity,
+    /// Its SQL session.
+    session: u64,
+    /// None where an earlier leaseholder has prepared it.
+    writes: Vec<KeyWrite>,
+    latch: Arc<LatchSet>,
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+struct State {
+    /// `None`: somebody works with it, or it is gone.
+    held: Option<Held>,
+    is_settled: bool,
+    /// There may be intents.
+    has_laid: bool,
+    /// Somebody sees to its end.
+    is_ending: bool,
+    has_ended: bool,
+    /// Whether it has committed is not known before the lease is over.
+    is_lost: bool,
+}
+
+/// What is let go of at the end, in this order.
+struct Held {
+    latch: LatchGuard,
+    /// Locks taken on the way.
+    taken: Vec<TakenLock>,
+}
+
+/// All that is prepared at a leaseholder.
+#[derive(Default)]
+pub struct AllPrepared(Mutex<BTreeMap<TxnId, Arc<Prepared>>>);
+
+impl AllPrepared {
+    fn find(&self, txn_id: &TxnId) -> Option<Arc<Prepared>> {
+        self.0.lock().get(txn_id).map(Arc::clone)
+    }
+
+    /// A line for each: for tests and debugging.
+    pub fn describe(&self) -> String {
+        let all = self.0.lock();
+        let lines = all.values().map(|prepared| {
+            let (state, ts) = (prepared.state.lock(), prepared.latch.held_at());
+            let said = [
+                (state.is_settled, " settled"),
+                (state.has_laid, " laid"),
+                (state.is_ending, " ending"),
+                (state.held.is_some(), " held"),
+                (state.is_lost, " lost"),
+            ];
+            let said: String = said.into_iter().filter(|(is_so, _)| *is_so).map(|(_, word)| word).collect();
+            format!("prepared at {ts}, anchor {}:{said}\n", prepared.identity.anchor.escape_ascii())
+        });
+        lines.collect()
+    }
+}
+
+/// Writes to prepare.
+pub struct Preparation<'a> {
+    /// Who.
+    pub who: Requester,
+    /// The node of its gateway.
+    pub node: NodeId,
+    /// Its identity; the anchor may be elsewhere.
+    pub identity: TxnIdentity,
+    /// Its isolation level.
+    pub isolation: Isolation,
+    /// Where it read.
+    pub read_ts: Timestamp,
+    /// Ascending by key.
+    pub writes: Vec<KeyWrite>,
+    /// None of the keys may exist.
+    pub absent: bool,
+    /// What it read here.
+    pub reads: &'a ReadSet,
+    /// It has no latches elsewhere, so it may wait for others.
+    pub waits: bool,
+    /// How long.
+    pub patience: Patience<'a>,
+}
+
+/// What is to be true of a transaction where it commits, if it does.
+pub struct Settlement<'a> {
+    /// Its isolation level.
+    pub isolation: Isolation,
+    /// Where it read.
+    pub read_ts: Timestamp,
+    /// Where it commits.
+    pub commit_ts: Timestamp,
+    /// Its locks here.
+    pub locks: std::slice::Iter<'a, HeldLock>,
+    /// What it read here.
+    pub reads: &'a mut ReadSet,
+    /// What was prepared is laid as intents, as the anchor is elsewhere.
+    pub lays: bool,
+    /// How long it may wait for others.
+    pub patience: Patience<'a>,
+}
+
+impl Prepared {
+    fn new(identity: TxnIdentity, session: u64, writes: Vec<KeyWrite>, held: Held) -> Arc<Prepared> {
+        let latch = Arc::clone(held.latch.set());
+        let state = State {
+            held: Some(held),
+            is_settled: false,
+            // Of an earlier leaseholder that is all there is.
+            has_laid: writes.is_empty(),
+            is_ending: false,
+            has_ended: false,
+            is_lost: false,
+        };
+        Arc::new(Prepared {
+            identity,
+            session,
+            writes,
+            latch,
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        })
+    }
+
+    /// Its keys, from the first to behind the last.
+    fn span(&self) -> (Bytes, Bytes) {
+        let keys = self.latch.keys();
+        let [(first, _), ..] = keys else { unreachable!("something is prepared") };
+        (first.clone(), behind(&keys[keys.len() - 1].0).into())
+    }
+
+    /// Intents are about to be laid; `None`: it is over.
+    fn begin_to_lay(&self) -> Option<Held> {
+        let mut state = self.state.lock();
+        if state.is_ending {
+            return None;
+        }
+        state.has_laid = true;
+        state.held.take()
+    }
+
+    fn hold(&self, held: Held) {
+        self.state.lock().held = Some(held);
+        self.changed.notify_waiters();
+    }
+
+    /// What is held, as soon as nobody works with it.
+    async fn take_held(&self) -> Held {
+        loop {
+            let changed = self.changed.notified();
+            if let Some(held) = self.state.lock().held.take() {
+                return held;
+            }
+            changed.await;
+        }
+    }
+
+    /// It is decided now; `None`: it is over, or has not settled.
+    fn take_charge(&self) -> Option<Held> {
+        let mut state = self.state.lock();
+        if state.is_ending || !state.is_settled {
+            return None;
+        }
+        state.is_ending = true;
+        state.held.take()
+    }
+
+    fn ends(&self, is_lost: bool) {
+        let mut state = self.state.lock();
+        (state.has_ended, state.is_lost) = (true, is_lost);
+        drop(state);
+        self.changed.notify_waiters();
+    }
+
+    /// Completes when it has ended; false: nobody knows how.
+    async fn has_ended(&self) -> bool {
+        loop {
+            let changed = self.changed.notified();
+            {
+                let state = self.state.lock();
+                if state.has_ended {
+                    return !state.is_lost;
+                }
+            }
+            changed.await;
+        }
+    }
+}
+
+impl Leaseholder {
+    /// Prepares writes; returns them with the lowest timestamp at which they can be committed. `None`: others are in the way, and it
+    /// must not wait.
+    pub async fn prepare(
+        self: &Arc<Leaseholder>,
+        request: Preparation<'_>,
+    ) -> Result<Option<(Arc<Prepared>, Timestamp)>, TxnError> {
+        let Preparation { who, node, identity, isolation, read_ts, mut writes, absent, .. } = request;
+        let Preparation { reads, waits, patience, .. } = request;
+        self.lease()?;
+        let (mut latch, taken) = if waits {
+            self.latch_for_write(who, None, &mut writes, patience).await?
+        } else {
+            let Some(latch) = self.latch_at_once(who, &writes)? else { return Ok(None) };
+            (latch, Vec::new())
+        };
+        let choice = Choice { node, isolation, read_ts, absent, reads };
+        let ts = self.validate_and_choose(&mut latch, &mut writes, choice, patience.cancel).await?;
+        let txn_id = identity.txn_id;
+        let prepared = Prepared::new(identity, who.session, writes, Held { latch, taken });
+        self.prepared.0.lock().insert(txn_id, Arc::clone(&prepared));
+        Ok(Some((prepared, ts)))
+    }
+
+    /// Settles a transaction on a timestamp, with what it has `prepared` here, if it has written here.
+    pub async fn settle(
+        self: &Arc<Leaseholder>,
+        prepared: Option<&Arc<Prepared>>,
+        request: Settlement<'_>,
+    ) -> Result<(), TxnError> {
+        let Settlement { isolation, read_ts, commit_ts, locks, reads, lays, patience } = request;
+        self.lease()?;
+        // Before anything is waited for: others may wait for it.
+        let latch = prepared.map(|prepared| &prepared.latch);
+        if let Some(latch) = latch {
+            latch.raise(commit_ts);
+        }
+        self.pass(commit_ts).await?;
+        let writes = prepared.map_or(&[][..], |prepared| &prepared.writes[..]);
+        let own = Own { latch, holder: None, crosses: true };
+        let moves = (isolation == Isolation::Serializable).then_some(read_ts);
+        self.confirm(writes, locks, reads, (moves, commit_ts), own, patience.cancel).await?;
+        // Also for who has nothing but locks here: they are worth something only under this lease.
+        self.confirm_read(commit_ts, patience.cancel).await?;
+        let Some(prepared) = prepared else { return Ok(()) };
+        if lays {
+            self.lay(prepared, commit_ts, patience.cancel).await?;
+        }
+        prepared.state.lock().is_settled = true;
+        Ok(())
+    }
+
+    /// Lays what was prepared as intents. Whoever waits for it may be gone before that is done.
+    async fn lay(
+        self: &Arc<Leaseholder>,
+        prepared: &Arc<Prepared>,
+        commit_ts: Timestamp,
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        let lease = self.lease()?;
+        let effects = self.evaluate(prepared.writes.clone(), &prepared.identity, commit_ts);
+        let commands = intents(&prepared.identity, effects.writes);
+        let mut held = prepared.begin_to_lay().ok_or_else(changed_leaseholder)?;
+        held.latch.will_write();
+        let (sender, laid) = oneshot::channel();
+        let (store, prepared) = (Arc::clone(&self.store), Arc::clone(prepared));
+        let task = async move {
+            let mut outcome = Ok(());
+            for intents in commands {
+                outcome = propose_apart(&store, lease, intents).await;
+                if outcome.is_err() {
+                    break;
+                }
+            }
+            prepared.hold(held);
+            // Nobody may wait any more.
+            let _ = sender.send(outcome);
+        };
+        self.store.env().runtime.spawn("intents of a commit over crews", Box::pin(task));
+        match self.with_grace(cancel, laid).await {
+            None => Err(TxnError::Canceled),
+            Some(Ok(Ok(()))) => Ok(()),
+            Some(Ok(Err(error @ ProposeError::TooLarge { .. }))) => {
+                Err(TxnError::TooLarge(error.to_string()))
+            }
+            // Whatever there is of them means nothing without the record.
+            Some(Ok(Err(error))) => {
+                Err(self.lease().err().unwrap_or_else(|| TxnError::Unavailable(error.to_string())))
+            }
+            Some(Err(_)) => Err(TxnError::Unavailable("the node is stopping".into())),
+        }
+    }
+
+    /// Commits a transaction whose anchor was prepared here, and which has settled everywhere; `elsewhere` other leaseholders have intents
+    /// of it. Returns the commit timestamp.
+    pub async fn decide(
+        self: &Arc<Leaseholder>,
+        prepared: &Arc<Prepared>,
+        elsewhere: Vec<RecordSpan>,
+        cancel: &CancelToken,
+    ) -> Result<Timestamp, TxnError> {
+        self.lease()?;
+        let held = prepared.take_charge().ok_or_else(changed_leaseholder)?;
+        let (sender, outcome) = oneshot::channel();
+        let task = decide(Arc::clone(self), Arc::clone(prepared), held, elsewhere, sender);
+        self.store.env().runtime.spawn("commit over crews", Box::pin(task));
+        match self.with_grace(cancel, outcome).await {
+            Some(outcome) => {
+                outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
+            }
+            None => Err(given_up()),
+        }
+    }
+
+    /// Whoever has had something prepared is through with it, or gone. `committed`: when the transaction has committed; zero: that is
+    /// not said.
+    pub fn leave_prepared(self: &Arc<Leaseholder>, prepared: &Arc<Prepared>, committed: Timestamp) {
+        let mut state = prepared.state.lock();
+        if std::mem::replace(&mut state.is_ending, true) {
+            return;
+        }
+        if state.has_laid {
+            drop(state);
+            let task = conclude(Arc::clone(self), Arc::clone(prepared), committed);
+            self.store.env().runtime.spawn("end of a commit over crews", Box::pin(task));
+            return;
+        }
+        let held = state.held.take();
+        drop(state);
+        drop(held);
+        self.forget(prepared, false);
+    }
+
+    fn forget(&self, prepared: &Arc<Prepared>, is_lost: bool) {
+        let mut all = self.prepared.0.lock();
+        // A late copy of a first step may have come in its place.
+        if !is_lost && all.get(&prepared.identity.txn_id).is_some_and(|of_txn| Arc::ptr_eq(of_txn, prepared))
+        {
+            all.remove(&prepared.identity.txn_id);
+        }
+        drop(all);
+        prepared.ends(is_lost);
+    }
+
+    /// Takes notice of intents that an earlier leaseholder has laid, and whose anchor is elsewhere. Before anything is served.
+    pub(super) fn recall(
+        self: &Arc<Leaseholder>,
+        identity: TxnIdentity,
+        keys: Vec<Bytes>,
+        write_ts: Timestamp,
+    ) {
+        // Whoever has heard that it has committed has to see it in what is drawn here.
+        self.store.hlc().observe(write_ts);
+        let hashed = |key: Bytes| {
+            let hash = KeyHash::of(&key);
+            (key, hash)
+        };
+        let keys = keys.into_iter().map(hashed).collect();
+        let Ok(mut latch) = self.latches.try_acquire(keys) else {
+            unreachable!("a key is latched for as long as it has such an intent")
+        };
+        latch.set().raise(write_ts);
+        latch.will_write();
+        let txn_id = identity.txn_id;
+        let prepared = Prepared::new(identity, 0, Vec::new(), Held { latch, taken: Vec::new() });
+        self.prepared.0.lock().insert(txn_id, Arc::clone(&prepared));
+        self.leave_prepared(&prepared, Timestamp::ZERO);
+    }
+
+    /// How a transaction has ended, of which the anchor is here: its commit timestamp; zero: it has not committed, and never will. Asked
+    /// by who has intents of it, so it was prepared here before.
+    pub(super) async fn outcome_of(&self, identity: &TxnIdentity) -> Result<Timestamp, TxnError> {
+        let never = CancelToken::default();
+        if let Some(prepared) = self.prepared.find(&identity.txn_id)
+            && !self.unless_over(&never, prepared.has_ended()).await?
+        {
+            return Err(self.outcome_unknown());
+        }
+        let mut stored = Vec::new();
+        let key = local_keys::txn_record(&identity.anchor, &identity.txn_id);
+        if self.engine().get(Cf::Local, &key, &mut stored)? {
+            let record = TxnRecord::read(&stored)?;
+            if record.status() == RecordStatus::Committed {
+                return Ok(Timestamp(record.commit_ts));
+            }
+        }
+        self.confirm_newest(&never).await?;
+        Ok(Timestamp::ZERO)
+    }
+
+    /// Has a transaction's intents become versions that has committed elsewhere; returns when there are none in the span any more.
+    pub(super) async fn take_conclusion(self: &Arc<Leaseholder>, word: &Conclude) -> Result<(), TxnError> {
+        let txn_id = TxnId::try_from(&word.txn_id[..]).map_err(|_| malformed())?;
+        let never = CancelToken::default();
+        if let Some(prepared) = self.prepared.find(&txn_id) {
+            self.leave_prepared(&prepared, Timestamp(word.commit_ts));
+            self.unless_over(&never, prepared.has_ended()).await?;
+        }
+        self.confirm_newest(&never).await
+    }
+
+    /// Asks the anchor's leaseholder how a transaction has ended. `None`: by then this tenure is over.
+    async fn ask_anchor(&self, prepared: &Prepared) -> Option<Timestamp> {
+        if self.faults.abort_unasked {
+            return Some(Timestamp::ZERO);
+        }
+        if self.faults.commit_unasked {
+            return Some(prepared.latch.held_at());
+        }
+        let (identity, never) = (&prepared.identity, CancelToken::default());
+        while !self.is_over() {
+            let crew = self.db.upgrade().map(|db| db.crew(db.captain_of(&identity.anchor)))?;
+            let asked = crew.link.look(None, Body::AskOutcome(identity.into()), None, &never);
+            match self.unless_over(&never, asked).await {
+                Ok(Ok(reply)) => {
+                    if let Outcome::Ended(commit_ts) = reply.outcome {
+                        return Some(Timestamp(commit_ts));
+                    }
+                }
+                Ok(Err(error)) => tracing::debug!(%error, "how a transaction has ended is asked for again"),
+                Err(_) => return None,
+            }
+            self.store.env().runtime.sleep(TRY_AGAIN).await;
+        }
+        None
+    }
+
+    /// Has other leaseholders conclude a transaction that has committed here, which has nothing left here; then its record goes.
+    pub(super) async fn conclude_elsewhere(
+        self: Arc<Leaseholder>,
+        identity: TxnIdentity,
+        commit_ts: Timestamp,
+        spans: Vec<RecordSpan>,
+    ) {
+        for RecordSpan { start, end } in &spans {
+            while !self.conclude_in(&identity.txn_id, commit_ts, start, end).await {
+                if self.is_over() || self.db.strong_count() == 0 {
+                    // The next leaseholder finds the record.
+                    return;
+                }
+                self.store.env().runtime.sleep(TRY_AGAIN).await;
+            }
+        }
+        let local = vec![TxnRecord::remove(&identity)];
+        let removal = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };
+        if let Err(error) = self.propose_until_done(removal).await {
+            tracing::debug!(%error, "the record of a commit over crews is left to recovery");
+        }
+    }
+
+    /// Whether all that have keys of a span have concluded a transaction there.
+    async fn conclude_in(&self, txn_id: &TxnId, commit_ts: Timestamp, start: &Bytes, end: &Bytes) -> bool {
+        let Some(parts) = parts_of(&self.store.ranges(), start, end) else { return false };
+        for (captain, start, end) in parts.into_iter().filter(|(captain, ..)| *captain != self.captain) {
+            let Some(db) = self.db.upgrade() else { return false };
+            let crew = db.crew(captain);
+            drop(db);
+            let txn_id = Bytes::copy_from_slice(txn_id);
+            let word = Conclude { txn_id, span: Span { start, end }, commit_ts: commit_ts.0 };
+            let told = crew.link.look(None, Body::Conclude(word), None, &CancelToken::default()).await;
+            if let Err(error) = told {
+                tracing::debug!(%error, "a transaction is concluded later");
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// Commits by the anchor's entry, answers, and has the others conclude.
+async fn decide(
+    leaseholder: Arc<Leaseholder>,
+    prepared: Arc<Prepared>,
+    Held { latch, taken }: Held,
+    elsewhere: Vec<RecordSpan>,
+    answer: oneshot::Sender<Result<Timestamp, TxnError>>,
+) {
+    let (identity, commit_ts) = (&prepared.identity, prepared.latch.held_at());
+    let mut effects = leaseholder.evaluate(prepared.writes.clone(), identity, commit_ts);
+    if !elsewhere.is_empty() {
+        let record = TxnRecord::committed(identity, commit_ts, elsewhere.clone());
+        effects.local.push(record.store(identity));
+    }
+    leaseholder.wrote(&prepared, commit_ts);
+    let never = CancelToken::default();
+    let proposed = match leaseholder.lease() {
+        Ok(lease) => leaseholder
+            .propose_commit(identity.clone(), lease, effects, latch, false, &never)
+            .await
+            .map(|_| ()),
+        Err(error) => Err(error),
+    };
+    leaseholder.forget(&prepared, matches!(proposed, Err(TxnError::Ambiguous(_))));
+    drop(taken);
+    let has_committed = proposed.is_ok();
+    // Nobody may wait any more.
+    let _ = answer.send(proposed.map(|()| commit_ts));
+    if has_committed && !elsewhere.is_empty() {
+        // Its own part may lie in several ranges.
+        prepared.latch.released().await;
+        leaseholder.conclude_elsewhere(identity.clone(), commit_ts, elsewhere).await;
+    }
+}
+
+/// Ends intents whose coordinator has left them.
+async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, committed: Timestamp) {
+    let Held { mut latch, taken } = prepared.take_held().await;
+    let known = (!committed.is_zero()).then_some(committed);
+    let commit_ts = match known {
+        Some(commit_ts) => Some(commit_ts),
+        None => leaseholder.ask_anchor(&prepared).await,
+    };
+    // The next leaseholder finds them.
+    let Some(commit_ts) = commit_ts else { return latch.poison() };
+    let (start, end) = prepared.span();
+    let spans = leaseholder.own_parts(&start, &end);
+    let end = resolution(&prepared.identity.txn_id, &spans, commit_ts);
+    while let Err(error) = propose_apart(&leaseholder.store, leaseholder.lease, end.clone()).await {
+        if leaseholder.is_over() {
+            return latch.poison();
+        }
+        tracing::debug!(%error, "intents are resolved later");
+        leaseholder.store.env().runtime.sleep(TRY_AGAIN).await;
+    }
+    if commit_ts.is_zero() {
+        latch.did_not_write();
+    } else {
+        leaseholder.wrote(&prepared, commit_ts);
+    }
+    drop(latch);
+    drop(taken);
+    leaseholder.forget(&prepared, false);
+}
+
+impl Leaseholder {
+    /// What was prepared takes effect: known before its latches go.
+    fn wrote(&self, prepared: &Prepared, commit_ts: Timestamp) {
+        if !self.faults.forget_writes {
+            prepared.latch.keys().iter().for_each(|(key, _)| self.last_writes.wrote(key, commit_ts));
+        }
+        self.committers.note(commit_ts, prepared.session);
+        self.committed(commit_ts);
+    }
+}

@@ -1,0 +1,186 @@
+//! Transactions over crews that different nodes lead.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use cairn_txn::{Db, DbConfig, Faults, Isolation, LockStrength, TxnError, TxnOptions};
+
+use super::bytes;
+use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, is_retried};
+
+/// A key of each crew.
+const KEYS: [&str; 3] = ["a", "m", "t"];
+
+/// Has each node lead one of them.
+async fn lead_apart(cluster: &Cluster) {
+    let first = cluster.up().await;
+    for (number, key) in KEYS.iter().enumerate().skip(1) {
+        cluster.split_apart(&bytes(key), (first + number) % NODES).await;
+    }
+    for (number, key) in KEYS.iter().enumerate() {
+        assert_eq!(cluster.server_of(key.as_bytes(), 1_000).await, (first + number) % NODES);
+    }
+}
+
+async fn put_all(db: &Arc<Db>, isolation: Isolation, value: &str) -> Result<(), TxnError> {
+    let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
+    for key in KEYS {
+        txn.get_for_update(key.as_bytes()).await?;
+        txn.put(bytes(key), bytes(value)).await?;
+    }
+    txn.commit().await.map(|_| ())
+}
+
+async fn get_all(db: &Arc<Db>, isolation: Isolation) -> Result<Vec<Option<Bytes>>, TxnError> {
+    let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
+    let mut found = Vec::new();
+    for key in KEYS {
+        found.push(txn.get(key.as_bytes()).await?);
+    }
+    txn.commit().await?;
+    Ok(found)
+}
+
+/// The same until nobody is in its way.
+async fn get_all_again(db: &Arc<Db>) -> Vec<Option<Bytes>> {
+    loop {
+        let outcome = get_all(db, Isolation::Serializable).await;
+        if !is_retried(&outcome) {
+            return outcome.expect("readable");
+        }
+    }
+}
+
+#[test]
+fn a_commit_at_three_leaseholders_is_seen_by_every_gateway() {
+    for seed in 0..5 {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            lead_apart(&cluster).await;
+            for (turn, isolation) in
+                [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable]
+                    .into_iter()
+                    .enumerate()
+            {
+                for writer in 0..NODES {
+                    let (db, value) = (cluster.db(writer).expect("it runs"), format!("{turn} {writer}"));
+                    let written = value.clone();
+                    let done =
+                        cluster.on(writer, async move { put_all(&db, isolation, &written).await }).await;
+                    done.expect("it runs").expect("nobody is in its way");
+                    for reader in 0..NODES {
+                        let db = cluster.db(reader).expect("it runs");
+                        let found = cluster.on(reader, async move { get_all(&db, isolation).await }).await;
+                        let expected = vec![Some(bytes(&value)); KEYS.len()];
+                        assert_eq!(
+                            found.expect("it runs").expect("readable"),
+                            expected,
+                            "seed {seed}: {reader}"
+                        );
+                    }
+                }
+            }
+        });
+    }
+}
+
+/// A node dies somewhere while another one, or itself, writes to all crews. What was written last, and what was acknowledged.
+fn killed(seed: u64) {
+    let cluster = Cluster::new(seed, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, dies) = (seed as usize % NODES, seed as usize / NODES % NODES);
+        let acknowledged = Arc::new(AtomicU64::new(0));
+        let (db, told) = (cluster.db(gateway).expect("it runs"), Arc::clone(&acknowledged));
+        cluster.spawn(gateway, async move {
+            for number in 1..20_u64 {
+                if put_all(&db, Isolation::Serializable, &number.to_string()).await.is_ok() {
+                    told.store(number, Ordering::SeqCst);
+                }
+            }
+        });
+        cluster.machines[dies].env.crash_after_polls(seed / 9 * 7);
+        cluster.sleep_ms(3_000).await;
+        if cluster.db(dies).is_none() {
+            cluster.start(dies).await;
+        }
+        cluster.sleep_ms(3_000).await;
+        let db = cluster.db((dies + 1) % NODES).expect("it runs");
+        let found = get_all_again(&db).await;
+        assert!(found.iter().all(|value| *value == found[0]), "seed {seed}: {found:?}");
+        let number = found[0]
+            .as_ref()
+            .map_or(0, |value| std::str::from_utf8(value).expect("text").parse().expect("one"));
+        let acknowledged = acknowledged.load(Ordering::SeqCst);
+        assert!(number >= acknowledged, "seed {seed}: {number} of {acknowledged}");
+    });
+}
+
+#[test]
+fn a_commit_over_crews_is_whole_whoever_dies() {
+    for seed in 0..90 {
+        killed(seed);
+    }
+}
+
+/// Whether somebody misses what was acknowledged before he began, by a leaseholder whose clock is ahead of where he reads first.
+fn misses_what_was_acknowledged(seed: u64, faults: Faults) -> bool {
+    let cluster = Cluster::new(seed, DbConfig { faults, ..DbConfig::default() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (reader, writer) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
+        cluster.set_ahead(writer, MOST_OFF_MICROS);
+        let (writes, reads) = (cluster.db(writer).expect("it runs"), cluster.db(reader).expect("it runs"));
+        for number in 0..20 {
+            let (writes, reads, value) =
+                (Arc::clone(&writes), Arc::clone(&reads), bytes(&number.to_string()));
+            let written = value.clone();
+            let write = async move {
+                let mut txn = writes.begin(TxnOptions::default());
+                txn.put(bytes("t"), written).await.expect("put");
+                txn.commit().await.expect("commit");
+            };
+            cluster.on(writer, write).await.expect("it runs");
+            let read = async move { get_all(&reads, Isolation::Serializable).await };
+            if cluster.on(reader, read).await.expect("it runs").expect("readable")[2] != Some(value) {
+                return true;
+            }
+            cluster.sleep_ms(7).await;
+        }
+        false
+    })
+}
+
+#[test]
+fn a_snapshot_has_what_any_leaseholder_acknowledged_before() {
+    for seed in 0..5 {
+        assert!(!misses_what_was_acknowledged(seed, Faults::default()), "seed {seed}");
+    }
+    let faults = Faults { one_clock: true, ..Faults::default() };
+    assert!((0..5).any(|seed| misses_what_was_acknowledged(seed, faults)), "a planted bug was not noticed");
+}
+
+#[test]
+fn of_two_that_wait_for_one_another_at_two_leaseholders_the_younger_fails() {
+    for seed in 0..10 {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            lead_apart(&cluster).await;
+            let locks = async |session: u64, first: &str, second: &str| {
+                let db = cluster.db((seed + session) as usize % NODES).expect("it runs");
+                let mut txn = db.begin(TxnOptions { session, ..TxnOptions::default() });
+                txn.lock_row(first.as_bytes(), LockStrength::Exclusive).await.expect("free");
+                cluster.sleep_ms(10).await;
+                let begun = cluster.now_ms();
+                let outcome = txn.lock_row(second.as_bytes(), LockStrength::Exclusive).await;
+                txn.rollback().await;
+                (outcome, cluster.now_ms() - begun)
+            };
+            let ((older, _), (younger, took)) = futures_util::join!(locks(1, "a", "t"), locks(2, "t", "a"));
+            older.expect("it waits for the other one");
+            assert!(matches!(younger, Err(TxnError::Deadlock { .. })), "seed {seed}: {younger:?}");
+            assert!(took <= 200, "seed {seed}: after {took} ms");
+        });
+    }
+}
