@@ -27,6 +27,9 @@ pub struct Arguments {
     /// Nodes that join it. With some, nodes leave and die for good, and are replaced.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=4))]
     spares: u64,
+    /// Ranges are split apart from one another, and led by different nodes.
+    #[arg(long)]
+    apart: bool,
     /// Virtual seconds of misfortunes for each seed.
     #[arg(long, default_value_t = 8)]
     seconds: u64,
@@ -92,6 +95,7 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
         ms: arguments.seconds * 1_000,
         plant: arguments.plant,
         spares: arguments.spares as usize,
+        apart: arguments.apart,
         timeline: arguments.trace.then_some(Timeline::Print),
         ..Plan::new(seed, arguments.nodes as usize)
     };
@@ -142,8 +146,11 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
             again.tail.iter().rev().take(60).rev().for_each(|line| text += &format!("    {line}\n"));
         }
         text += &format!(
-            "again: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {} --trace\n",
-            arguments.nodes, arguments.spares, arguments.seconds
+            "again: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{} --trace\n",
+            arguments.nodes,
+            arguments.spares,
+            arguments.seconds,
+            if arguments.apart { " --apart" } else { "" },
         );
     }
     print!("{text}");

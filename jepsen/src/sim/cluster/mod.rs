@@ -88,6 +88,8 @@ pub struct Plan {
     pub nodes: usize,
     /// Nodes that join it. With some, nodes leave and die, and are replaced.
     pub spares: usize,
+    /// Ranges are split apart from one another, and led by different nodes.
+    pub apart: bool,
     /// Virtual milliseconds of misfortunes.
     pub ms: u64,
     /// The misfortunes; none: as the seed says.
@@ -110,7 +112,17 @@ impl Plan {
             let usual = Workload::USUAL.into_iter().filter(|workload| *workload != Workload::Load);
             usual.chain([Workload::Cells; 2]).collect()
         };
-        Plan { seed, nodes, spares: 0, ms: 8_000, events: None, clients, plant: None, timeline: None }
+        Plan {
+            seed,
+            nodes,
+            spares: 0,
+            apart: false,
+            ms: 8_000,
+            events: None,
+            clients,
+            plant: None,
+            timeline: None,
+        }
     }
 }
 
@@ -148,8 +160,11 @@ pub fn run(plan: &Plan) -> Report {
         let mut events = schedule::draw(plan.seed, nodes, plan.ms);
         if plan.spares > 0 {
             events.extend(schedule::draw_departures(plan.seed, nodes, plan.ms));
-            events.sort_by_key(|event| event.at_ms);
         }
+        if plan.apart {
+            events.extend(schedule::draw_splits_apart(plan.seed, nodes, plan.ms));
+        }
+        events.sort_by_key(|event| event.at_ms);
         events
     });
     let owned = Plan { events: Some(events.clone()), ..plan.clone() };
@@ -261,8 +276,9 @@ fn configs(plant: Option<Plant>) -> (StoreConfig, DbConfig) {
     (store, db)
 }
 
-/// Ranges that a cluster is split into at most.
+/// Ranges that a cluster is split into at most, and those of them that are led by themselves.
 const MOST_RANGES: usize = 12;
+const MOST_CREWS: usize = 5;
 
 /// One of the first keys that a store has.
 fn nth_key(store: &Store, number: u64) -> Option<Bytes> {
@@ -553,6 +569,16 @@ impl Run<'_> {
                     // It fails where the leaseholder is not reached.
                     world.outside.trace.note("nemesis", || format!("split before {}", at.escape_ascii()));
                     runtime.spawn("split", Box::pin(async move { drop(layers.db.split(&at).await) }));
+                }
+            }
+            Misfortune::SplitApart(key) => {
+                if let Some(layers) =
+                    world.layers(node).filter(|of| of.store.ranges().captains().len() < MOST_CREWS)
+                    && let Some(at) = nth_key(&layers.store, key)
+                {
+                    world.outside.trace.note("nemesis", || format!("split apart {}", at.escape_ascii()));
+                    // It fails where another node leads the key, and in the catalog.
+                    runtime.spawn("split", Box::pin(async move { drop(layers.db.split_apart(&at).await) }));
                 }
             }
             Misfortune::Flush => {

@@ -57,6 +57,8 @@ pub enum Misfortune {
     },
     /// A range is split before one of the node's first keys.
     Split(u64),
+    /// The same; what lies behind it is led by itself from then on.
+    SplitApart(u64),
     /// The engine flushes.
     Flush,
     /// All garbage is collected.
@@ -124,6 +126,24 @@ pub fn draw(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
         };
         events.push(Event { at_ms, node, what, for_ms: rng.between(50, 1_500) });
         at_ms += rng.between(10, 500);
+    }
+    events
+}
+
+/// Where ranges are split apart, and who leads them next, in `ms` milliseconds of a cluster of `nodes`.
+pub fn draw_splits_apart(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
+    let rng = SimRng::stream(seed, "schedule of splits apart");
+    let mut events = Vec::new();
+    let mut at_ms = 0;
+    while at_ms < ms {
+        let (node, to) = (rng.below(nodes as u64) as usize, rng.below(nodes as u64) as usize);
+        let what = if rng.one_in(2) {
+            Misfortune::SplitApart(rng.below(KEYS_TO_SPLIT_AT))
+        } else {
+            Misfortune::Cede(to)
+        };
+        events.push(Event { at_ms, node, what, for_ms: 0 });
+        at_ms += rng.between(20, 400);
     }
     events
 }
