@@ -837,7 +837,10 @@ impl Txn {
         let end = behind(ends.next_back().unwrap_or(first));
         let is_near = self.buffer.range(first, &end, SeqNum::MAX).next().is_some();
         let is_buffered = |key: &[u8]| is_near && self.buffer.get(key, SeqNum::MAX).is_some();
-        keys.any(|key| is_buffered(key) || self.participant.may_hold(key))
+        let may_hold = |key: &[u8]| {
+            self.participant.may_hold(key) || self.aside.iter().any(|side| side.participant.may_hold(key))
+        };
+        keys.any(|key| is_buffered(key) || may_hold(key))
     }
 
     /// Remembers something to be seen to before the commit. It goes with the writes around it where those are taken back.

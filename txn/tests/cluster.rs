@@ -184,11 +184,6 @@ fn a_lease_that_is_ceded_moves_within_a_tenth_of_a_second() {
 fn misfortune(seed: u64, faults: Faults, apart: bool) -> Result<(usize, u64), Violation> {
     let rng = Seeded::new(seed ^ 0x5eed);
     let mut weather = Weather::of(&rng);
-    if apart {
-        // Large transactions have to do with one leaseholder only.
-        let DbConfig { max_buffer_bytes, max_locks, .. } = DbConfig::default();
-        weather = Weather { max_buffer_bytes, max_locks, ..weather };
-    }
     if rng.below(2) == 0 {
         weather.thinks_micros = 40_000;
     }

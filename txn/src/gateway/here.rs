@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::buffer::{Entry, Points, WriteBuffer};
 use super::held_locks::{HeldLocks, Released};
 use super::participant::{
-    Asking, LockedPoint, Point, Settling, Shown, Terms, Writes, add_released, is_written_out,
+    Asking, LockedPoint, Point, Preparing, Settling, Shown, Terms, Writes, add_released, is_written_out,
 };
 use super::read_set::ReadSet;
 use super::rest::Rest;
@@ -266,7 +266,8 @@ impl Here {
     }
 
     pub(super) fn enter_intents(&mut self, identity: &TxnIdentity) {
-        self.holder = Some(self.leaseholder.holders.enter(identity.clone(), self.who));
+        let enter = || self.leaseholder.holders.enter(identity.clone(), self.who);
+        self.holder.get_or_insert_with(enter);
     }
 
     fn entered(&self) -> &Arc<IntentHolder> {
@@ -380,10 +381,15 @@ impl Here {
         &mut self,
         asking: &Asking<'_>,
         reads: &ReadSet,
-        writes: Writes,
+        what: Preparing,
         waits: bool,
     ) -> Result<Option<Timestamp>, TxnError> {
-        let Writes { identity, read_ts, keys, absent } = writes;
+        let Preparing::Writes(Writes { identity, read_ts, keys, absent }) = what else {
+            let ignored = asking.intents.expect("it has intents").ignored.clone();
+            let prepared = self.leaseholder.prepare_intents(self.entered(), self.who.node, ignored).await?;
+            self.prepared = Some(prepared.0);
+            return Ok(Some(prepared.1));
+        };
         let request = Preparation {
             who: self.who,
             node: self.who.node,
@@ -434,13 +440,14 @@ impl Here {
     }
 
     pub(super) fn give_up_prepared(&mut self) {
-        self.has_committed(Timestamp::ZERO);
+        if let Some(prepared) = self.prepared.take() {
+            self.leaseholder.leave_prepared(&prepared, Timestamp::ZERO);
+        }
     }
 
-    /// `at`: zero where that is not known.
-    pub(super) fn has_committed(&mut self, at: Timestamp) {
+    pub(super) async fn has_committed(&mut self, at: Timestamp) {
         if let Some(prepared) = self.prepared.take() {
-            self.leaseholder.leave_prepared(&prepared, at);
+            self.leaseholder.conclude_prepared(&prepared, at).await;
         }
     }
 

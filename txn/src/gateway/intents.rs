@@ -13,10 +13,13 @@
 //! Locks on rows that are not written, when they are too many for memory, go out in the same way: as intents without a
 //! value, which keep others away as well and leave nothing.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::{self, Row};
+use cairn_raft::RangeId;
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use smallvec::smallvec;
 
@@ -49,6 +52,10 @@ pub struct Intents {
     pub identity: TxnIdentity,
     /// Rolled-back sequence numbers, both ends included.
     pub ignored: Vec<(SeqNum, SeqNum)>,
+    /// The captain of the crew that has the anchor.
+    pub(crate) anchored: RangeId,
+    /// First and last key that may be laid at each crew's leaseholder.
+    pub(crate) laid: BTreeMap<RangeId, (Bytes, Bytes)>,
 }
 
 impl Intents {
@@ -71,23 +78,44 @@ impl Txn {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let buffer = std::mem::take(&mut self.buffer);
-        let stays = self.stay_in_one_crew(buffer.iter().map(|(key, _)| key));
-        self.buffer = buffer;
-        stays?;
-        self.snapshot().await?;
         self.see_points();
         if is_last {
             self.points.0.clear();
         }
-        let (anchor, _) = self.buffer.iter().next().expect("not empty");
-        self.enter_intents(anchor.clone());
+        let here = self.captain;
         let entries: Vec<(Bytes, Entry)> = self.buffer.take().into_iter().collect();
-        if let Err((rest, error)) = self.flush_entries(&entries, Condition::Seen).await {
-            self.buffer.put_back(rest.iter().cloned().collect());
+        if let Err((done, error)) = self.flush_all(&entries).await {
+            self.buffer.put_back(entries[done..].iter().cloned().collect());
             return Err(error);
         }
+        self.turn(here)
+    }
+
+    /// Writes entries out, whosever they are. An error comes with the number of those that are done.
+    async fn flush_all(&mut self, entries: &[(Bytes, Entry)]) -> Result<(), (usize, TxnError)> {
+        let mut done = 0;
+        while done < entries.len() {
+            let part = self.turn_to_first(&entries[done..]).await.map_err(|error| (done, error))?;
+            let flushed = self.flush_entries(part, Condition::Seen).await;
+            flushed.map_err(|(left, error)| (done + part.len() - left.len(), error))?;
+            done += part.len();
+        }
         Ok(())
+    }
+
+    /// Turns to who has the first of some entries, ascending, and enters with intents there; returns those that are for him.
+    async fn turn_to_first<'e, T>(&mut self, entries: &'e [(Bytes, T)]) -> Result<&'e [(Bytes, T)], TxnError> {
+        let first = &entries[0].0;
+        self.turn_to(first)?;
+        let others = if self.db.is_apart() {
+            entries.iter().position(|(key, _)| self.db.captain_of(key) != self.captain)
+        } else {
+            None
+        };
+        let part = &entries[..others.unwrap_or(entries.len())];
+        self.snapshot().await?;
+        self.enter_intents(first, &part[part.len() - 1].0);
+        Ok(part)
     }
 
     /// Writes entries out, as many at a time as fit a command. After an error some are left.
@@ -120,11 +148,10 @@ impl Txn {
         let exclusive = of_rows.filter(|lock| lock.strengths().allow_writing());
         let entry = |lock: &HeldLock| (lock.key.clone(), Entry { hash: lock.hash, values: Values::new() });
         let mut entries: Vec<(Bytes, Entry)> = exclusive.map(entry).collect();
-        if let Some((anchor, _)) = entries.first() {
-            self.stay_in_one_crew(entries.iter().map(|(key, _)| key))?;
-            self.snapshot().await?;
-            self.enter_intents(anchor.clone());
+        if !entries.is_empty() {
             entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+            // They are all of the present side.
+            self.turn_to_first(&entries).await?;
             self.flush_entries(&entries, Condition::Seen).await.map_err(|(_, error)| error)?;
         }
         let shared = self.locks.taken_since(0);
@@ -162,7 +189,6 @@ impl Txn {
 
     async fn write_out(&mut self, rows: &[Row], condition: Condition) -> Result<(), TxnError> {
         self.check_writable()?;
-        let [(anchor, _), ..] = rows else { return Ok(()) };
         assert!(rows.is_sorted_by(|a, b| a.0 < b.0), "ascending and distinct");
         for (key, value) in rows {
             check_size(key, value.as_ref().map_or(0, Bytes::len))?;
@@ -171,11 +197,19 @@ impl Txn {
             }
         }
         self.flush_buffer(false).await?;
-        self.stay_in_one_crew(rows.iter().map(|(key, _)| key))?;
-        self.snapshot().await?;
         self.see_points();
-        self.statement_has_read = true;
-        self.enter_intents(anchor.clone());
+        let mut rest = rows;
+        while !rest.is_empty() {
+            let part = self.turn_to_first(rest).await?;
+            self.statement_has_read = true;
+            self.write_part_out(part, condition).await?;
+            rest = &rest[part.len()..];
+        }
+        Ok(())
+    }
+
+    /// Writes rows out that the present side has.
+    async fn write_part_out(&mut self, rows: &[Row], condition: Condition) -> Result<(), TxnError> {
         // What cannot go in blocks goes key by key.
         let (mut rest, mut single) = (rows, Vec::new());
         while !rest.is_empty() {
@@ -200,13 +234,27 @@ impl Txn {
         Box::pin(participant.write_blocks(&asking, part, terms)).await
     }
 
-    /// Has intents from here on.
-    fn enter_intents(&mut self, anchor: Bytes) {
+    /// Is about to have intents from `first` to `last`, which the present side has.
+    fn enter_intents(&mut self, first: &Bytes, last: &Bytes) {
         if self.intents.is_none() {
-            let identity = self.new_identity(anchor);
-            self.participant.enter_intents(&identity);
-            self.intents = Some(Box::new(Intents { identity, ignored: Vec::new() }));
+            let (identity, anchored) = (self.new_identity(first.clone()), self.captain);
+            let (ignored, laid) = (Vec::new(), BTreeMap::new());
+            self.intents = Some(Box::new(Intents { identity, ignored, anchored, laid }));
         }
+        let intents = self.intents.as_deref_mut().expect("just made");
+        self.participant.enter_intents(&intents.identity);
+        let (low, high) = intents.laid.entry(self.captain).or_insert_with(|| (first.clone(), last.clone()));
+        if first < low {
+            low.clone_from(first);
+        }
+        if last > high {
+            high.clone_from(last);
+        }
+    }
+
+    /// Whether it may have intents at a crew's leaseholder.
+    pub(crate) fn has_laid(&self, captain: RangeId) -> bool {
+        self.intents.as_ref().is_some_and(|intents| intents.laid.contains_key(&captain))
     }
 
     /// How many of `entries` take at most `most` bytes of a command, and how many; at least one.
@@ -242,6 +290,11 @@ impl Txn {
     /// Commits a transaction that has intents.
     pub(crate) async fn commit_intents(&mut self) -> Result<Timestamp, TxnError> {
         self.flush_buffer(true).await?;
+        let anchored = self.intents.as_ref().map_or(self.captain, |intents| intents.anchored);
+        self.turn(anchored)?;
+        if self.aside.iter().any(|side| !side.has_no_part() || self.has_laid(side.captain)) {
+            return Box::pin(self.commit_laid()).await;
+        }
         self.earlier_reads.append(&mut self.reads);
         let read_ts = self.read_ts;
         let Parts { participant, asking, locks, earlier_reads, .. } = self.parts();

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 
 use super::buffer::Entry;
 use super::circles::unless_in_circle;
-use super::participant::{Asking, Settling, Writes};
+use super::participant::{Asking, Preparing, Settling, Writes};
 use super::sides::{AnySide, Side};
 use crate::leaseholder::admit::behind;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
@@ -25,9 +25,10 @@ pub(crate) type WritesByCrew = BTreeMap<RangeId, Vec<KeyWrite>>;
 struct Crossing {
     identity: TxnIdentity,
     read_ts: Timestamp,
-    writes: WritesByCrew,
-    /// None of the keys may exist.
-    absent: bool,
+    /// The captain of the crew that has the anchor.
+    anchor: RangeId,
+    /// What is committed at each, and the span that it lies in.
+    parts: BTreeMap<RangeId, (Preparing, (Bytes, Bytes))>,
 }
 
 impl Txn {
@@ -82,7 +83,26 @@ impl Txn {
             self.turn(*captain)?;
         }
         let (identity, read_ts) = (self.new_identity(identity_key), self.read_ts);
-        let crossing = Crossing { identity, read_ts, writes, absent };
+        let parts = writes.into_iter().map(|(captain, keys)| {
+            let span = span_of(&keys[0].key, &keys[keys.len() - 1].key);
+            let writes = Writes { identity: identity.clone(), read_ts, keys, absent };
+            (captain, (Preparing::Writes(writes), span))
+        });
+        let parts = parts.collect();
+        self.cross(Crossing { identity, read_ts, anchor, parts }).await
+    }
+
+    /// Commits a transaction all of whose writes are intents, where it has something at several leaseholders.
+    pub(crate) async fn commit_laid(&mut self) -> Result<Timestamp, TxnError> {
+        let intents = self.intents.as_deref().expect("it has intents");
+        let parts = intents.laid.iter().map(|(captain, (first, last))| {
+            (*captain, (Preparing::Intents, span_of(first, last)))
+        });
+        let (identity, anchor, parts) = (intents.identity.clone(), intents.anchored, parts.collect());
+        self.cross(Crossing { identity, read_ts: self.read_ts, anchor, parts }).await
+    }
+
+    async fn cross(&mut self, crossing: Crossing) -> Result<Timestamp, TxnError> {
         let (asking, mut sides) = self.sides();
         for side in &mut sides {
             side.earlier_reads.append(side.reads);
@@ -90,9 +110,8 @@ impl Txn {
         let outcome = crossing.commit(&asking, &mut sides).await;
         match &outcome {
             Ok(commit_ts) => {
-                for side in sides.iter_mut().filter(|side| side.captain != anchor) {
-                    side.participant.has_committed(*commit_ts);
-                }
+                let others = sides.iter_mut().filter(|side| side.captain != crossing.anchor);
+                join_all(others.map(|side| side.participant.has_committed(*commit_ts))).await;
             }
             // It may start over, with the locks that it has.
             Err(TxnError::Retry { .. }) => {
@@ -104,44 +123,41 @@ impl Txn {
     }
 }
 
-impl Crossing {
-    fn writes_to(&self, side: &AnySide<'_>) -> Option<Writes> {
-        let keys = self.writes.get(&side.captain)?.clone();
-        Some(Writes { identity: self.identity.clone(), read_ts: self.read_ts, keys, absent: self.absent })
-    }
+/// From one key to behind another one.
+fn span_of(first: &Bytes, last: &Bytes) -> (Bytes, Bytes) {
+    (first.clone(), behind(last).into())
+}
 
+impl Crossing {
     async fn commit(&self, asking: &Asking<'_>, sides: &mut [AnySide<'_>]) -> Result<Timestamp, TxnError> {
         let has_side = |captain: &RangeId| sides.iter().any(|side| side.captain == *captain);
-        assert!(self.writes.keys().all(has_side), "nothing that is written is left out");
+        assert!(self.parts.keys().all(has_side), "nothing that is written is left out");
         let commit_ts = self.prepare(asking, sides).await?;
-        let anchor = *self.writes.first_key_value().expect("there are writes").0;
         let settling = |side: &AnySide<'_>| Settling {
             read_ts: self.read_ts,
             commit_ts,
-            lays: side.captain != anchor && self.writes.contains_key(&side.captain),
+            lays: side.captain != self.anchor && self.parts.contains_key(&side.captain),
         };
         // All at once: each may wait for one that waits for this transaction elsewhere.
         let has_part = |side: &AnySide<'_>| {
             let rests_on_it = side.locks.iter().next().is_some() || !side.earlier_reads.is_empty();
-            rests_on_it || self.writes.contains_key(&side.captain)
+            rests_on_it || self.parts.contains_key(&side.captain)
         };
         let settled = join_all(sides.iter_mut().filter(|side| has_part(side)).map(|side| {
             let settling = settling(side);
             side.participant.settle(asking, side.locks, side.earlier_reads, settling)
         }));
         settled.await.into_iter().collect::<Result<(), TxnError>>()?;
-        let elsewhere = self.writes.iter().filter(|(captain, _)| **captain != anchor).map(|(_, writes)| {
-            let last = &writes.last().expect("never empty").key;
-            (writes[0].key.clone(), Bytes::from(behind(last)))
-        });
-        let decides = sides.iter_mut().find(|side| side.captain == anchor).expect("it has turned there");
-        decides.participant.decide(asking, &self.identity, elsewhere.collect()).await
+        let elsewhere = self.parts.iter().filter(|(captain, _)| **captain != self.anchor);
+        let elsewhere = elsewhere.map(|(_, (_, span))| span.clone()).collect();
+        let decides = sides.iter_mut().find(|side| side.captain == self.anchor).expect("it has turned there");
+        decides.participant.decide(asking, &self.identity, elsewhere).await
     }
 
     /// Has all writes latched; returns the lowest timestamp at which they can be committed.
     async fn prepare(&self, asking: &Asking<'_>, sides: &mut [AnySide<'_>]) -> Result<Timestamp, TxnError> {
         // Whoever is alone, or has been in the way, is waited for while nothing is latched elsewhere.
-        let mut awaited = (self.writes.len() == 1).then(|| *self.writes.first_key_value().expect("one").0);
+        let mut awaited = (self.parts.len() == 1).then_some(self.anchor);
         loop {
             let first = self.prepare_at(asking, sides, |side| Some(side) == awaited, true);
             let mut prepared = unless_in_circle(asking.db, asking.options, first).await?;
@@ -165,9 +181,9 @@ impl Crossing {
         waits: bool,
     ) -> Result<Vec<(RangeId, Option<Timestamp>)>, TxnError> {
         let meant = sides.iter_mut().filter(|side| is_meant(side.captain));
-        let writes = meant.filter_map(|side| Some((self.writes_to(side)?, side)));
-        let prepared = join_all(writes.map(|(writes, side)| async move {
-            let prepared = side.participant.prepare(asking, side.locks, side.earlier_reads, writes, waits);
+        let parts = meant.filter_map(|side| Some((self.parts.get(&side.captain)?.0.clone(), side)));
+        let prepared = join_all(parts.map(|(what, side)| async move {
+            let prepared = side.participant.prepare(asking, side.locks, side.earlier_reads, what, waits);
             prepared.await.map(|ts| (side.captain, ts))
         }));
         prepared.await.into_iter().collect()

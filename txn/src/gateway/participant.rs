@@ -174,6 +174,15 @@ pub(crate) struct Writes {
     pub(crate) absent: bool,
 }
 
+/// What one of several leaseholders prepares.
+#[derive(Clone)]
+pub(crate) enum Preparing {
+    /// New values.
+    Writes(Writes),
+    /// The intents that it has.
+    Intents,
+}
+
 impl Participant {
     /// Where the first crew's leaseholder is now.
     #[inline]
@@ -214,7 +223,7 @@ impl Participant {
     /// Whether it has something of the transaction, or soon will.
     pub(crate) fn has_begun(&self) -> bool {
         match self {
-            Participant::Here(_) => false,
+            Participant::Here(here) => here.holder().is_some(),
             Participant::There(there) => there.has_begun(),
         }
     }
@@ -479,12 +488,12 @@ impl Participant {
         asking: &Asking<'_>,
         locks: &mut HeldLocks,
         reads: &ReadSet,
-        writes: Writes,
+        what: Preparing,
         waits: bool,
     ) -> Result<Option<Timestamp>, TxnError> {
         match self {
-            Participant::Here(here) => here.prepare(asking, reads, writes, waits).await,
-            Participant::There(there) => there.prepare(asking, locks, reads, writes, waits).await,
+            Participant::Here(here) => here.prepare(asking, reads, what, waits).await,
+            Participant::There(there) => there.prepare(asking, locks, reads, what, waits).await,
         }
     }
 
@@ -524,9 +533,9 @@ impl Participant {
     }
 
     /// The transaction has committed elsewhere: what was prepared here takes effect.
-    pub(crate) fn has_committed(&mut self, at: Timestamp) {
+    pub(crate) async fn has_committed(&mut self, at: Timestamp) {
         match self {
-            Participant::Here(here) => here.has_committed(at),
+            Participant::Here(here) => here.has_committed(at).await,
             Participant::There(there) => there.has_committed(at),
         }
     }

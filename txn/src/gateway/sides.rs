@@ -80,11 +80,6 @@ fn is_drawn_everywhere(db: &Db, options: &TxnOptions) -> bool {
     options.isolation != Isolation::Serializable || db.faults().one_clock
 }
 
-/// What cannot be done over several crews yet.
-pub(crate) fn too_large_for_crews() -> TxnError {
-    TxnError::Unsupported("a transaction larger than memory over ranges that are led apart".into())
-}
-
 impl Txn {
     /// Turns to who has `key`.
     #[inline]
@@ -96,9 +91,6 @@ impl Txn {
     pub(crate) fn turn(&mut self, captain: RangeId) -> Result<(), TxnError> {
         if captain == self.captain {
             return Ok(());
-        }
-        if self.intents.is_some() {
-            return Err(too_large_for_crews());
         }
         let at = self.aside.iter().position(|side| side.captain == captain).unwrap_or_else(|| {
             self.aside.push(Side::new(&self.db, captain, &self.options));
@@ -172,25 +164,6 @@ impl Txn {
         }
         let others = keys.iter().position(|key| self.db.captain_of(key) != captain);
         &keys[..others.unwrap_or(keys.len())]
-    }
-
-    /// A transaction is about to outgrow memory: all that it has, and what it writes, has to be of one crew.
-    pub(crate) fn stay_in_one_crew<'k>(
-        &mut self,
-        mut keys: impl Iterator<Item = &'k Bytes>,
-    ) -> Result<(), TxnError> {
-        if !self.db.is_apart() {
-            return Ok(());
-        }
-        let Some(first) = keys.next() else { return Ok(()) };
-        let captain = self.db.captain_of(first);
-        self.turn(captain)?;
-        let is_alone = self.aside.iter().all(Side::has_no_part);
-        if is_alone && keys.all(|key| self.db.captain_of(key) == captain) {
-            Ok(())
-        } else {
-            Err(too_large_for_crews())
-        }
     }
 
     /// Draws the snapshot, or moves it to where it can be read at the present side.

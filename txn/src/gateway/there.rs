@@ -15,8 +15,9 @@ use cairn_kv::mvcc::{RowVisitor, SeqNum};
 use super::buffer::{Entry, Points as SeenPoints, WriteBuffer};
 use super::follower::Near;
 use super::held_locks::{HeldLocks, Released, Seen};
+use super::intents::Intents;
 use super::participant::{
-    Asking, LockedPoint, Point, Settling, Shown, Terms, Writes, add_released, is_written_out,
+    Asking, LockedPoint, Point, Preparing, Settling, Shown, Terms, Writes, add_released, is_written_out,
 };
 use super::read_set::ReadSet;
 use super::remote::{Asked, RemoteLeaseholder, RemoteSession, Reply};
@@ -62,7 +63,7 @@ pub(crate) struct There {
     points: (Option<View>, VecDeque<(Bytes, FoundPoint)>),
     /// What was read with a lock, and at which snapshot.
     locked: Option<(Bytes, Timestamp, Locked)>,
-    /// How often intents were written.
+    /// How often intents were written here.
     flushes: u64,
     /// Objects to be locked with the next step.
     later: Option<LockedLater>,
@@ -162,6 +163,12 @@ impl There {
         self.lease.unwrap_or(0)
     }
 
+    /// Set where the transaction has intents here, of which it sees those up to `seq`.
+    fn own_view(&self, asking: &Asking<'_>, seq: SeqNum) -> Option<OwnView> {
+        let intents = asking.intents.filter(|_| self.flushes > 0)?;
+        Some(OwnView { seq, ignored: flatten(&intents.ignored) })
+    }
+
     fn view(&self, asking: &Asking<'_>, read_ts: Timestamp) -> View {
         let ignored = asking.intents.and_then(|intents| intents.ignored.last().copied());
         let (read_seq, searches) = (asking.seq, asking.searches);
@@ -207,7 +214,7 @@ impl There {
         {
             return Ok(Reply { lease: 0, watch: Watch::default(), outcome });
         }
-        let txn = asking.intents.is_some().then(|| self.session.reference());
+        let txn = (self.flushes > 0).then(|| self.session.reference());
         let expected = asking.expected.filter(|_| draws);
         let reply = self.link().look(txn, body, expected, &asking.options.cancel).await?;
         self.watch = Some(reply.watch);
@@ -258,7 +265,7 @@ impl There {
     ) -> Result<(), TxnError> {
         let following = following.iter().take(POINTS - 1).cloned();
         let keys: Vec<Bytes> = std::iter::once(Bytes::copy_from_slice(key)).chain(following).collect();
-        let (own, searches) = (own_view(asking, asking.seq), asking.searches);
+        let (own, searches) = (self.own_view(asking, asking.seq), asking.searches);
         let points = Points { keys: keys.clone(), read_ts: at.0, own, searches };
         let reply = self.look(asking, Body::Points(points), at.is_zero()).await?;
         self.take_points(asking, keys, reply, at).map(|_| ())
@@ -345,7 +352,7 @@ impl There {
         let (next, rows) = &self.next_chunk;
         let max_rows = if next == from && *rows > 0 { *rows } else { asking.db.config.far_rows };
         let span = Span { start: scan.start.clone(), end: scan.end.clone() };
-        let own = own_view(asking, asking.seq);
+        let own = self.own_view(asking, asking.seq);
         let (reverse, read_ts, searches) = (scan.reverse, at.0, asking.searches);
         let may_go_on_alone = asking.db.config.reads_near
             && own.is_none()
@@ -397,7 +404,7 @@ impl There {
         strength: LockStrength,
         reads: Option<Timestamp>,
     ) -> Result<Timestamp, TxnError> {
-        let read = reads.map(|at| ReadLocked { read_ts: at.0, own: own_view(asking, asking.seq) });
+        let read = reads.map(|at| ReadLocked { read_ts: at.0, own: self.own_view(asking, asking.seq) });
         let body = Body::Lock(Lock { key: key.clone(), strength: strength.number(), read });
         let reply = self.step(asking, locks, body).await?;
         let Some(at) = reads else { return Ok(Timestamp::ZERO) };
@@ -445,7 +452,7 @@ impl There {
             strength: strength.number(),
             read_ts: read_ts.0,
             most,
-            own: own_view(asking, asking.seq),
+            own: self.own_view(asking, asking.seq),
         });
         let reply = self.step(asking, locks, body).await?;
         let Outcome::LockedSome(LockedSome { locked }) = reply.outcome else { return Err(malformed()) };
@@ -509,7 +516,7 @@ impl There {
             return asking.db.now().await;
         }
         let keys: Vec<Bytes> = keys.iter().take(POINTS).cloned().collect();
-        let own = own_view(asking, asking.seq);
+        let own = self.own_view(asking, asking.seq);
         let points = Points { keys: keys.clone(), read_ts: 0, own, searches: false };
         let reply = self.lock_before(asking, locks, &objects, Body::Points(points)).await?;
         self.take_points(asking, keys, reply, Timestamp::ZERO)
@@ -562,7 +569,7 @@ impl There {
         for reads in reads {
             let mut index = 0;
             for piece in pieces(reads, self.stamps_lease(), READS_BYTES) {
-                let (points, has_intents) = (piece.points.len(), asking.intents.is_some());
+                let (points, has_intents) = (piece.points.len(), self.flushes > 0);
                 let body = Refresh { reads: piece, after: after.0, upto: upto.0, has_intents };
                 let reply = self.look(asking, Body::Refresh(body), true).await?;
                 let Outcome::Stamps(found) = reply.outcome else { return Err(malformed()) };
@@ -607,16 +614,16 @@ impl There {
         terms: Terms,
     ) -> Result<(), TxnError> {
         let intents = asking.intents.expect("entered before the first part");
+        self.flushes += 1;
         let request = WriteIntents {
             identity: (&intents.identity).into(),
             level: Level::from(terms.isolation).into(),
             read_ts: terms.read_ts.0,
             writes: part.iter().map(|(key, entry)| Write::new(key, &entry.values, false)).collect(),
             absent: terms.absent,
-            own: own_view(asking, terms.earlier()),
+            own: self.own_view(asking, terms.earlier()),
             points: points.0.to_vec(),
         };
-        self.flushes += 1;
         self.step(asking, locks, Body::WriteIntents(request)).await?;
         // Locks on what was flushed went, or the leaseholder keeps them for those who wait.
         locks.retain(|lock| !lock.strengths().allow_writing() || !is_written_out(part, &lock.key));
@@ -686,12 +693,22 @@ impl There {
         asking: &Asking<'_>,
         locks: &mut HeldLocks,
         reads: &ReadSet,
-        writes: Writes,
+        what: Preparing,
         waits: bool,
     ) -> Result<Option<Timestamp>, TxnError> {
         let reads = self.stage_reads(asking, locks, reads).await?;
-        let commit = commit_of(asking, &writes, reads);
-        let reply = self.step(asking, locks, Body::Prepare(Prepare { commit, waits })).await?;
+        let prepare = match what {
+            Preparing::Writes(writes) => {
+                let commit = commit_of(asking, &writes, reads);
+                Prepare { commit, waits, are_laid: false, ignored: Vec::new() }
+            }
+            Preparing::Intents => {
+                let Intents { identity, ignored, .. } = asking.intents.expect("it has intents");
+                let commit = Commit { identity: identity.into(), reads, ..Commit::default() };
+                Prepare { commit, waits, are_laid: true, ignored: flatten(ignored) }
+            }
+        };
+        let reply = self.step(asking, locks, Body::Prepare(prepare)).await?;
         match reply.outcome {
             Outcome::Prepared(0) => Ok(None),
             Outcome::Prepared(ts) => {
@@ -783,11 +800,6 @@ fn commit_of(asking: &Asking<'_>, writes: &Writes, reads: Reads) -> Commit {
 /// A step that does nothing by itself.
 fn nothing() -> Body {
     Body::Stage(Stage { reads: Reads::default() })
-}
-
-/// Set where the transaction has intents, of which it sees those up to `seq`.
-fn own_view(asking: &Asking<'_>, seq: SeqNum) -> Option<OwnView> {
-    Some(OwnView { seq, ignored: flatten(&asking.intents?.ignored) })
 }
 
 impl Txn {

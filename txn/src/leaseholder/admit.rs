@@ -106,7 +106,8 @@ impl Leaseholder {
             },
             Obstacle::Commit(holder, _) if is_even(holder.commits_at()) => Err(changed(b"")),
             Obstacle::Commit(holder, until) => {
-                self.unless_over(cancel, holder.has_come(until)).await?;
+                let at = holder.commits_at();
+                self.unless_over(cancel, holder.has_come_or_left(until, at)).await?;
                 if holder.is_lost() { Err(self.outcome_unknown()) } else { Ok(()) }
             }
         }

@@ -5,6 +5,8 @@
 //! reads take its intents for versions ([`super::intent_holder`]); the intents are resolved span by span, those
 //! of transactions that have committed before first, and the record is removed. From the record's proposal on the work
 //! is a task of its own, so that a client that goes away cannot stop it half way; so is an abort.
+//!
+//! Where other leaseholders take part, the same steps are taken apart: [`super::prepared`].
 
 use std::sync::Arc;
 
@@ -20,12 +22,13 @@ use super::followed::Counting;
 use super::intent_holder::IntentHolder;
 use super::lock::Patience;
 use super::propose::{given_up, no_timestamp};
-use super::record::{RECORD_FORMAT, RecordSpan, RecordStatus, TxnRecord};
+use super::record::{RecordSpan, TxnRecord};
 use super::watched::InFlight;
 use super::{Leaseholder, Own};
 use crate::gateway::held_locks::HeldLock;
 use crate::gateway::read_set::ReadSet;
 use crate::wire::NodeId;
+use crate::wire::convert::flatten;
 use crate::{CancelToken, Isolation, TxnError};
 
 /// Spans listed in a committed record; more are merged.
@@ -51,6 +54,24 @@ pub struct CommitIntents<'a> {
     pub patience: Patience<'a>,
 }
 
+/// A commit into spans that others watch or follow is counted when this is dropped.
+#[derive(Default)]
+pub(super) struct Counted {
+    pub(super) watched: Option<InFlight>,
+    _followed: Option<Counting>,
+}
+
+/// What a transaction commits as.
+#[derive(Clone, Copy)]
+pub(super) struct Decision<'a> {
+    /// When.
+    pub(super) commit_ts: Timestamp,
+    /// Rolled-back sequence numbers, both ends included.
+    pub(super) ignored: &'a [(SeqNum, SeqNum)],
+    /// Where it has intents that others look after.
+    pub(super) elsewhere: &'a [RecordSpan],
+}
+
 impl Leaseholder {
     /// Commits; returns the commit timestamp. After an error the caller aborts, where
     /// [`IntentHolder::take_charge`] still lets it.
@@ -59,35 +80,26 @@ impl Leaseholder {
         request: CommitIntents<'_>,
     ) -> Result<Timestamp, TxnError> {
         let CommitIntents { holder, node, ignored, isolation, read_ts, locks, reads, patience } = request;
-        let bounds = holder.written_bounds();
-        let followed = bounds.as_ref().and_then(|(low, high)| self.followed.begin(low, high));
-        let watched = bounds.and_then(|(low, high)| self.watched.begin(node, &low, &high));
-        let commit_ts = loop {
-            if let Some(ts) = holder.settle(|_| self.store.hlc().try_now()) {
-                break ts;
-            }
-            self.store.now().await.map_err(no_timestamp)?;
-        };
+        let (commit_ts, counted) = self.settle_intents(holder, node).await?;
         let own = Own { holder: Some(holder), ..Own::default() };
         self.confirm_locks(locks, commit_ts, patience.cancel).await?;
         if isolation == Isolation::Serializable {
             self.refresh(reads, (read_ts, commit_ts), own, patience.cancel, |_| false).await?;
         }
         self.confirm_references(reads, commit_ts, own, patience.cancel).await?;
-        if (!ignored.is_empty() || holder.has_locks())
-            && let Some((low, high)) = holder.written_bounds()
-        {
-            // Of what was read under a lock, and not written or rolled back, the read is left. The intent has kept
-            // it true so far; from here on the timestamp cache does.
-            self.record_span(&low, &behind(&high), commit_ts);
-        }
+        self.keep_locked(holder, ignored, commit_ts);
         if !holder.take_charge() {
             return Err(TxnError::Canceled);
         }
-        let is_watched = watched.is_some();
+        let is_watched = counted.watched.is_some();
         let (sender, outcome) = oneshot::channel();
-        let counted = (commit_ts, watched, followed);
-        let task = decide(Arc::clone(self), Arc::clone(holder), ignored.to_vec(), counted, sender);
+        let (leaseholder, holder, ignored) = (Arc::clone(self), Arc::clone(holder), ignored.to_vec());
+        let task = async move {
+            let decision = Decision { commit_ts, ignored: &ignored, elsewhere: &[] };
+            // Nobody may wait any more.
+            let tell = |outcome| drop(sender.send(outcome));
+            decide(&leaseholder, &holder, decision, counted, tell).await;
+        };
         self.store.env().runtime.spawn("commit of a large transaction", Box::pin(task));
         // As in `propose`: the locks stay until it is counted.
         let decided =
@@ -97,6 +109,38 @@ impl Leaseholder {
                 outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
             }
             None => Err(given_up()),
+        }
+    }
+
+    /// Settles when a transaction commits, if it does: above every read of its keys.
+    pub(super) async fn settle_intents(
+        &self,
+        holder: &Arc<IntentHolder>,
+        node: NodeId,
+    ) -> Result<(Timestamp, Counted), TxnError> {
+        let bounds = holder.written_bounds();
+        let followed = bounds.as_ref().and_then(|(low, high)| self.followed.begin(low, high));
+        let watched = bounds.and_then(|(low, high)| self.watched.begin(node, &low, &high));
+        loop {
+            if let Some(ts) = holder.settle(|_| self.store.hlc().try_now()) {
+                return Ok((ts, Counted { watched, _followed: followed }));
+            }
+            self.store.now().await.map_err(no_timestamp)?;
+        }
+    }
+
+    /// Of what was read under a lock, and not written or rolled back, the read is left. The intent has kept it true so far; from
+    /// the commit on the timestamp cache does.
+    pub(super) fn keep_locked(
+        &self,
+        holder: &Arc<IntentHolder>,
+        ignored: &[(SeqNum, SeqNum)],
+        commit_ts: Timestamp,
+    ) {
+        if (!ignored.is_empty() || holder.has_locks())
+            && let Some((low, high)) = holder.written_bounds()
+        {
+            self.record_span(&low, &behind(&high), commit_ts);
         }
     }
 
@@ -112,7 +156,7 @@ impl Leaseholder {
         let (leaseholder, holder) = (Arc::clone(self), Arc::clone(holder));
         let (sender, done) = oneshot::channel();
         let task = async move {
-            end(&leaseholder, &holder, &holder.spans(), (Timestamp::ZERO, &[])).await;
+            end(&leaseholder, &holder, &holder.spans(), (Timestamp::ZERO, &[]), false).await;
             let _ = sender.send(());
         };
         self.store.env().runtime.spawn("abort of a large transaction", Box::pin(task));
@@ -120,29 +164,22 @@ impl Leaseholder {
     }
 }
 
-/// Commits by the record, answers, resolves the intents.
-async fn decide(
-    leaseholder: Arc<Leaseholder>,
-    holder: Arc<IntentHolder>,
-    ignored: Vec<(SeqNum, SeqNum)>,
-    (commit_ts, watched, followed): (Timestamp, Option<InFlight>, Option<Counting>),
-    answer: oneshot::Sender<Result<Timestamp, TxnError>>,
+/// Commits by the record, tells how that went, and resolves the intents.
+pub(super) async fn decide(
+    leaseholder: &Arc<Leaseholder>,
+    holder: &Arc<IntentHolder>,
+    Decision { commit_ts, ignored, elsewhere }: Decision<'_>,
+    counted: Counted,
+    tell: impl FnOnce(Result<Timestamp, TxnError>),
 ) {
     let identity = &holder.identity;
-    let ignored_seqs: Vec<u32> = ignored.iter().flat_map(|(first, last)| [*first, *last]).collect();
-    let spans = holder.spans();
+    let (spans, ignored_seqs) = (holder.spans(), flatten(ignored));
     let merged = spans.len().div_ceil(RECORD_SPANS).max(1);
-    let record = TxnRecord {
-        format: RECORD_FORMAT,
-        status: RecordStatus::Committed.into(),
-        start_ts: identity.start_ts.0,
-        commit_ts: commit_ts.0,
-        spans: spans
-            .chunks(merged)
-            .map(|group| RecordSpan { start: group[0].0.clone(), end: group[group.len() - 1].1.clone() })
-            .collect(),
-        ignored_seqs: ignored_seqs.clone(),
-    };
+    let own = spans
+        .chunks(merged)
+        .map(|group| RecordSpan { start: group[0].0.clone(), end: group[group.len() - 1].1.clone() });
+    let recorded = own.chain(elsewhere.iter().cloned()).collect();
+    let record = TxnRecord::committed(identity, commit_ts, recorded, ignored_seqs.clone());
     // Also where every flush had failed and was rolled back: this one must go again.
     holder.will_record();
     let effects = Effects {
@@ -158,34 +195,41 @@ async fn decide(
         Ok(()) => {
             // Decided and durable.
             leaseholder.committers.note(commit_ts, holder.who.session);
-            holder.commit(commit_ts, ignored);
+            holder.commit(commit_ts, ignored.to_vec());
             leaseholder.committed(commit_ts);
-            drop((watched, followed));
-            let _ = answer.send(Ok(commit_ts));
+            drop(counted);
+            tell(Ok(commit_ts));
             if !leaseholder.resolve_lag.is_zero() {
                 leaseholder.store.env().runtime.sleep(leaseholder.resolve_lag).await;
             }
-            end(&leaseholder, &holder, &spans, (commit_ts, &ignored_seqs)).await;
+            end(leaseholder, holder, &spans, (commit_ts, &ignored_seqs), !elsewhere.is_empty()).await;
+            if !elsewhere.is_empty() {
+                Arc::clone(leaseholder)
+                    .conclude_elsewhere(identity.clone(), commit_ts, elsewhere.to_vec())
+                    .await;
+            }
         }
         Err(error @ TxnError::Ambiguous(_)) => {
             holder.lose();
             // In flight for as long as the lease lasts.
-            std::mem::forget(watched);
-            let _ = answer.send(Err(error));
+            std::mem::forget(counted.watched);
+            tell(Err(error));
         }
         Err(error) => {
-            end(&leaseholder, &holder, &spans, (Timestamp::ZERO, &[])).await;
-            let _ = answer.send(Err(error));
+            end(leaseholder, holder, &spans, (Timestamp::ZERO, &[]), false).await;
+            tell(Err(error));
         }
     }
 }
 
-/// Resolves the intents of a decided transaction, which lie in `spans`, and lets those go on who wait for it.
+/// Resolves the intents of a decided transaction, which lie in `spans`, and lets those go on who wait for it. `others_need`: the record
+/// stays.
 pub(super) async fn end(
     leaseholder: &Arc<Leaseholder>,
     holder: &Arc<IntentHolder>,
     spans: &[(Bytes, Bytes)],
     (commit_ts, ignored_seqs): (Timestamp, &[u32]),
+    others_need: bool,
 ) {
     while let Some(earlier) = leaseholder.holders.earlier(holder, commit_ts) {
         earlier.makes_way(holder).await;
@@ -195,9 +239,10 @@ pub(super) async fn end(
         }
     }
     let resolved = if holder.has_record() {
-        let remove = TxnRecord::remove(&holder.identity);
-        let txn_id = holder.identity.txn_id;
-        leaseholder.resolve(txn_id, spans, (commit_ts, ignored_seqs), remove, Some(holder)).await
+        let identity = &holder.identity;
+        let goes = !others_need && leaseholder.has_key(&identity.anchor);
+        let last = goes.then(|| TxnRecord::remove(identity));
+        leaseholder.resolve(identity.txn_id, spans, (commit_ts, ignored_seqs), last, Some(holder)).await
     } else {
         Ok(())
     };

@@ -169,6 +169,14 @@ impl IntentHolder {
         Some(commit_ts)
     }
 
+    /// It commits at `ts`, if it does, which is not below where it was to before: readers in between need not wait any more.
+    pub fn raise(&self, ts: Timestamp) {
+        if let Status::Committing(commit_ts) = &mut *self.status.lock() {
+            *commit_ts = (*commit_ts).max(ts);
+        }
+        self.changed.notify_waiters();
+    }
+
     /// The timestamp at which it is about to commit; zero: it is not.
     pub fn commits_at(&self) -> Timestamp {
         match *self.status.lock() {
@@ -370,23 +378,29 @@ impl IntentHolder {
     /// these.
     pub async fn makes_way(&self, later: &Arc<IntentHolder>) {
         self.later.lock().push(Arc::downgrade(later));
-        self.comes(Until::Finished).await;
+        self.comes(Until::Finished, Timestamp::ZERO).await;
     }
 
     /// Completes when it has come so far, or is lost.
     pub async fn has_come(&self, until: Until) {
+        self.has_come_or_left(until, Timestamp::ZERO).await;
+    }
+
+    /// The same, or when it is about to commit at another timestamp than `at`, unless that is zero.
+    pub async fn has_come_or_left(&self, until: Until, at: Timestamp) {
         if until == Until::Finished {
             self.hurry();
         }
-        self.comes(until).await;
+        self.comes(until, at).await;
     }
 
-    async fn comes(&self, until: Until) {
+    async fn comes(&self, until: Until, at: Timestamp) {
         loop {
             let changed = self.changed.notified();
             let is_there = match *self.status.lock() {
                 Status::Finished => true,
-                Status::Pending(_) | Status::Committing(_) => false,
+                Status::Pending(_) => false,
+                Status::Committing(commit_ts) => !at.is_zero() && commit_ts != at,
                 Status::Committed(_) => until == Until::Decided,
             };
             if is_there || self.is_lost() {
@@ -468,6 +482,23 @@ impl IntentHolders {
         holder.will_record();
         holder.take_charge();
         holder.commit(commit_ts, ignored);
+        holder
+    }
+
+    /// A transaction was about to commit, at or above `least`, whose intents an earlier leaseholder has left in these spans, with these
+    /// blocks; `samples`: some of their keys. Somebody else knows what has become of it.
+    pub fn doubt(
+        &self,
+        identity: TxnIdentity,
+        who: Requester,
+        (spans, samples): (&[(Bytes, Bytes)], Vec<Bytes>),
+        blocks: Vec<(Bytes, Bytes)>,
+        least: Timestamp,
+    ) -> Arc<IntentHolder> {
+        let holder = self.go_on(identity, who, spans, samples);
+        holder.blocks.write().extend(blocks);
+        holder.take_charge();
+        holder.settle(|_| Some(least));
         holder
     }
 

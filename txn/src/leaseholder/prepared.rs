@@ -46,7 +46,15 @@
 //! - **The word to conclude** may be late or come twice: what has ended is not ended again, as a transaction's identity is never used twice.
 //!   It is for a span, which its leaseholder must have as a whole. So where a range was split apart in between, both crews are asked.
 //!
-//! A large transaction, whose intents are laid while it goes on, has to do with one crew only, as yet.
+//! # Large transactions
+//!
+//! What outgrows memory is laid as intents while the transaction goes on ([`super::write_intents`]), by each leaseholder that has the keys.
+//! There the same steps are others: to prepare is to settle a timestamp above all who have read among the intents
+//! ([`super::intent_holder`]), and when that is raised nothing is left to lay. The record is the one that all large transactions have.
+//!
+//! Before a leaseholder has settled it may end its part by itself, as the transaction cannot commit without its word. Who finds such
+//! intents and does not go on with them cannot know whether that was given. The anchor can: it was prepared before anybody settled. If it is not, and
+//! there is no record, then there never will be one, as the word that is missing will not be given any more.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,7 +63,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
 use cairn_kv::engine::Cf;
-use cairn_kv::mvcc::TxnId;
+use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_kv::{Timestamp, local_keys};
 use cairn_raft::ProposeError;
 use parking_lot::Mutex;
@@ -63,6 +71,8 @@ use tokio::sync::{Notify, oneshot};
 
 use super::admit::behind;
 use super::commit::{Choice, KeyWrite, TxnIdentity, changed_leaseholder};
+use super::commit_intents::{self, Counted, Decision};
+use super::intent_holder::IntentHolder;
 use super::latch::{LatchGuard, LatchSet};
 use super::lock::{Patience, TakenLock};
 use super::lock_table::Requester;
@@ -74,8 +84,8 @@ use super::{Leaseholder, Own};
 use crate::crews::parts_of;
 use crate::gateway::held_locks::HeldLock;
 use crate::gateway::read_set::ReadSet;
-use crate::wire::convert::malformed;
-use crate::wire::{Body, Conclude, NodeId, Outcome, Span};
+use crate::wire::convert::{flatten, intervals, malformed};
+use crate::wire::{Body, Conclude, Ended, NodeId, Outcome, Span};
 use crate::{CancelToken, Isolation, TxnError};
 
 /// Between two attempts where another leaseholder, or most replicas, are out of reach.
@@ -86,19 +96,61 @@ pub struct Prepared {
     identity: TxnIdentity,
     /// Its SQL session.
     session: u64,
-    /// None where an earlier leaseholder has prepared it.
-    writes: Vec<KeyWrite>,
-    latch: Arc<LatchSet>,
+    what: What,
+    /// Its rolled-back sequence numbers; `None`: the anchor has to be asked for them, as an earlier leaseholder has prepared it.
+    ignored: Option<Vec<(SeqNum, SeqNum)>>,
+    /// Others watch what it writes, and rely on its locks until it is counted.
+    is_watched: bool,
     state: Mutex<State>,
     changed: Notify,
+}
+
+/// What there is of it.
+enum What {
+    /// Latched keys, with their new values; none where an earlier leaseholder has laid these.
+    Latched(Arc<LatchSet>, Vec<KeyWrite>),
+    /// Intents that were laid while it went on.
+    Laid(Arc<IntentHolder>),
+}
+
+impl What {
+    /// When it commits here, as far as that is settled.
+    fn commits_at(&self) -> Timestamp {
+        match self {
+            What::Latched(latch, _) => latch.held_at(),
+            What::Laid(holder) => holder.commits_at(),
+        }
+    }
+
+    /// The greatest timestamp of all leaseholders is the commit's.
+    fn raise(&self, ts: Timestamp) {
+        match self {
+            What::Latched(latch, _) => latch.raise(ts),
+            What::Laid(holder) => holder.raise(ts),
+        }
+    }
+
+    fn writes(&self) -> &[KeyWrite] {
+        match self {
+            What::Latched(_, writes) => writes,
+            What::Laid(_) => &[],
+        }
+    }
+
+    fn own(&self) -> Own<'_> {
+        match self {
+            What::Latched(latch, _) => Own { latch: Some(latch), holder: None, crosses: true },
+            What::Laid(holder) => Own { latch: None, holder: Some(holder), crosses: true },
+        }
+    }
 }
 
 struct State {
     /// `None`: somebody works with it, or it is gone.
     held: Option<Held>,
     is_settled: bool,
-    /// There may be intents.
-    has_laid: bool,
+    /// Whoever has the anchor may decide that it commits, and there may be intents.
+    is_promised: bool,
     /// Somebody sees to its end.
     is_ending: bool,
     has_ended: bool,
@@ -106,11 +158,12 @@ struct State {
     is_lost: bool,
 }
 
-/// What is let go of at the end, in this order.
-struct Held {
-    latch: LatchGuard,
-    /// Locks taken on the way.
-    taken: Vec<TakenLock>,
+/// What is let go of at the end.
+enum Held {
+    /// Latches, and then locks taken on the way.
+    Latches(LatchGuard, Vec<TakenLock>),
+    /// What counts the commit.
+    Count(Counted),
 }
 
 /// All that is prepared at a leaseholder.
@@ -126,10 +179,10 @@ impl AllPrepared {
     pub fn describe(&self) -> String {
         let all = self.0.lock();
         let lines = all.values().map(|prepared| {
-            let (state, ts) = (prepared.state.lock(), prepared.latch.held_at());
+            let (state, ts) = (prepared.state.lock(), prepared.what.commits_at());
             let said = [
                 (state.is_settled, " settled"),
-                (state.has_laid, " laid"),
+                (state.is_promised, " promised"),
                 (state.is_ending, " ending"),
                 (state.held.is_some(), " held"),
                 (state.is_lost, " lost"),
@@ -177,49 +230,40 @@ pub struct Settlement<'a> {
     pub locks: std::slice::Iter<'a, HeldLock>,
     /// What it read here.
     pub reads: &'a mut ReadSet,
-    /// What was prepared is laid as intents, as the anchor is elsewhere.
+    /// The anchor is elsewhere: what was prepared is laid as intents.
     pub lays: bool,
     /// How long it may wait for others.
     pub patience: Patience<'a>,
 }
 
 impl Prepared {
-    fn new(identity: TxnIdentity, session: u64, writes: Vec<KeyWrite>, held: Held) -> Arc<Prepared> {
-        let latch = Arc::clone(held.latch.set());
+    fn new(
+        (identity, session): (TxnIdentity, u64),
+        (what, held): (What, Held),
+        ignored: Option<Vec<(SeqNum, SeqNum)>>,
+    ) -> Arc<Prepared> {
+        let is_watched = match &held {
+            Held::Latches(latch, _) => latch.is_watched(),
+            Held::Count(counted) => counted.watched.is_some(),
+        };
         let state = State {
             held: Some(held),
             is_settled: false,
-            // Of an earlier leaseholder that is all there is.
-            has_laid: writes.is_empty(),
+            // An earlier leaseholder may have.
+            is_promised: ignored.is_none(),
             is_ending: false,
             has_ended: false,
             is_lost: false,
         };
-        Arc::new(Prepared {
-            identity,
-            session,
-            writes,
-            latch,
-            state: Mutex::new(state),
-            changed: Notify::new(),
-        })
+        let (state, changed) = (Mutex::new(state), Notify::new());
+        Arc::new(Prepared { identity, session, what, ignored, is_watched, state, changed })
     }
 
-    /// Its keys, from the first to behind the last.
-    fn span(&self) -> (Bytes, Bytes) {
-        let keys = self.latch.keys();
-        let [(first, _), ..] = keys else { unreachable!("something is prepared") };
-        (first.clone(), behind(&keys[keys.len() - 1].0).into())
-    }
-
-    /// Intents are about to be laid; `None`: it is over.
-    fn begin_to_lay(&self) -> Option<Held> {
+    /// It may commit without being asked again; false: it is over.
+    fn promise(&self) -> bool {
         let mut state = self.state.lock();
-        if state.is_ending {
-            return None;
-        }
-        state.has_laid = true;
-        state.held.take()
+        state.is_promised |= !state.is_ending;
+        !state.is_ending
     }
 
     fn hold(&self, held: Held) {
@@ -288,10 +332,34 @@ impl Leaseholder {
         };
         let choice = Choice { node, isolation, read_ts, absent, reads };
         let ts = self.validate_and_choose(&mut latch, &mut writes, choice, patience.cancel).await?;
-        let txn_id = identity.txn_id;
-        let prepared = Prepared::new(identity, who.session, writes, Held { latch, taken });
-        self.prepared.0.lock().insert(txn_id, Arc::clone(&prepared));
+        let what = What::Latched(Arc::clone(latch.set()), writes);
+        let held = Held::Latches(latch, taken);
+        let prepared = Prepared::new((identity, who.session), (what, held), Some(Vec::new()));
+        self.keep(&prepared);
         Ok(Some((prepared, ts)))
+    }
+
+    /// The same of a transaction all of whose writes here are intents.
+    pub async fn prepare_intents(
+        self: &Arc<Leaseholder>,
+        holder: &Arc<IntentHolder>,
+        node: NodeId,
+        ignored: Vec<(SeqNum, SeqNum)>,
+    ) -> Result<(Arc<Prepared>, Timestamp), TxnError> {
+        self.lease()?;
+        let (ts, counted) = self.settle_intents(holder, node).await?;
+        if !holder.take_charge() {
+            return Err(TxnError::Canceled);
+        }
+        let who = (holder.identity.clone(), holder.who.session);
+        let prepared =
+            Prepared::new(who, (What::Laid(Arc::clone(holder)), Held::Count(counted)), Some(ignored));
+        self.keep(&prepared);
+        Ok((prepared, ts))
+    }
+
+    fn keep(&self, prepared: &Arc<Prepared>) {
+        self.prepared.0.lock().insert(prepared.identity.txn_id, Arc::clone(prepared));
     }
 
     /// Settles a transaction on a timestamp, with what it has `prepared` here, if it has written here.
@@ -303,37 +371,46 @@ impl Leaseholder {
         let Settlement { isolation, read_ts, commit_ts, locks, reads, lays, patience } = request;
         self.lease()?;
         // Before anything is waited for: others may wait for it.
-        let latch = prepared.map(|prepared| &prepared.latch);
-        if let Some(latch) = latch {
-            latch.raise(commit_ts);
+        let what = prepared.map(|prepared| &prepared.what);
+        if let Some(what) = what {
+            what.raise(commit_ts);
         }
         self.pass(commit_ts).await?;
-        let writes = prepared.map_or(&[][..], |prepared| &prepared.writes[..]);
-        let own = Own { latch, holder: None, crosses: true };
+        let writes = what.map_or(&[][..], What::writes);
+        let own = what.map_or(Own { crosses: true, ..Own::default() }, What::own);
         let moves = (isolation == Isolation::Serializable).then_some(read_ts);
         self.confirm(writes, locks, reads, (moves, commit_ts), own, patience.cancel).await?;
         // Also for who has nothing but locks here: they are worth something only under this lease.
         self.confirm_read(commit_ts, patience.cancel).await?;
         let Some(prepared) = prepared else { return Ok(()) };
+        if let What::Laid(holder) = &prepared.what {
+            self.keep_locked(holder, prepared.ignored.as_deref().unwrap_or_default(), commit_ts);
+        }
         if lays {
+            if !prepared.promise() {
+                return Err(changed_leaseholder());
+            }
             self.lay(prepared, commit_ts, patience.cancel).await?;
         }
         prepared.state.lock().is_settled = true;
         Ok(())
     }
 
-    /// Lays what was prepared as intents. Whoever waits for it may be gone before that is done.
+    /// Lays what was prepared as intents, unless that is done. Whoever waits for it may be gone before.
     async fn lay(
         self: &Arc<Leaseholder>,
         prepared: &Arc<Prepared>,
         commit_ts: Timestamp,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
+        let What::Latched(_, writes) = &prepared.what else { return Ok(()) };
         let lease = self.lease()?;
-        let effects = self.evaluate(prepared.writes.clone(), &prepared.identity, commit_ts);
+        let effects = self.evaluate(writes.clone(), &prepared.identity, commit_ts);
         let commands = intents(&prepared.identity, effects.writes);
-        let mut held = prepared.begin_to_lay().ok_or_else(changed_leaseholder)?;
-        held.latch.will_write();
+        let Some(mut held) = prepared.state.lock().held.take() else { return Err(changed_leaseholder()) };
+        if let Held::Latches(latch, _) = &mut held {
+            latch.will_write();
+        }
         let (sender, laid) = oneshot::channel();
         let (store, prepared) = (Arc::clone(&self.store), Arc::clone(prepared));
         let task = async move {
@@ -376,7 +453,10 @@ impl Leaseholder {
         let (sender, outcome) = oneshot::channel();
         let task = decide(Arc::clone(self), Arc::clone(prepared), held, elsewhere, sender);
         self.store.env().runtime.spawn("commit over crews", Box::pin(task));
-        match self.with_grace(cancel, outcome).await {
+        // As in `propose`: the locks stay until it is counted.
+        let decided =
+            if prepared.is_watched { Some(outcome.await) } else { self.with_grace(cancel, outcome).await };
+        match decided {
             Some(outcome) => {
                 outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
             }
@@ -391,9 +471,16 @@ impl Leaseholder {
         if std::mem::replace(&mut state.is_ending, true) {
             return;
         }
-        if state.has_laid {
+        let ended = match &prepared.ignored {
+            _ if !state.is_promised => Some(Ended::default()),
+            Some(ignored) if !committed.is_zero() => {
+                Some(Ended { commit_ts: committed.0, ignored: flatten(ignored) })
+            }
+            _ => None,
+        };
+        if state.is_promised || matches!(prepared.what, What::Laid(_)) {
             drop(state);
-            let task = conclude(Arc::clone(self), Arc::clone(prepared), committed);
+            let task = conclude(Arc::clone(self), Arc::clone(prepared), ended);
             self.store.env().runtime.spawn("end of a commit over crews", Box::pin(task));
             return;
         }
@@ -401,6 +488,15 @@ impl Leaseholder {
         drop(state);
         drop(held);
         self.forget(prepared, false);
+    }
+
+    /// The same of one that has committed; returns once its locks may go.
+    pub async fn conclude_prepared(self: &Arc<Leaseholder>, prepared: &Arc<Prepared>, committed: Timestamp) {
+        self.leave_prepared(prepared, committed);
+        if prepared.is_watched {
+            // The next leaseholder counts anew.
+            let _ = self.unless_over(&CancelToken::default(), prepared.has_ended()).await;
+        }
     }
 
     fn forget(&self, prepared: &Arc<Prepared>, is_lost: bool) {
@@ -414,7 +510,7 @@ impl Leaseholder {
         prepared.ends(is_lost);
     }
 
-    /// Takes notice of intents that an earlier leaseholder has laid, and whose anchor is elsewhere. Before anything is served.
+    /// Takes notice of intents that an earlier leaseholder has left, whose anchor is elsewhere. Before anything is served.
     pub(super) fn recall(
         self: &Arc<Leaseholder>,
         identity: TxnIdentity,
@@ -433,15 +529,25 @@ impl Leaseholder {
         };
         latch.set().raise(write_ts);
         latch.will_write();
-        let txn_id = identity.txn_id;
-        let prepared = Prepared::new(identity, 0, Vec::new(), Held { latch, taken: Vec::new() });
-        self.prepared.0.lock().insert(txn_id, Arc::clone(&prepared));
+        let what = What::Latched(Arc::clone(latch.set()), Vec::new());
+        self.ask_for(Prepared::new((identity, 0), (what, Held::Latches(latch, Vec::new())), None));
+    }
+
+    /// The same of so many that they are not latched one by one: who reads among them waits for the anchor's word.
+    pub(super) fn recall_many(self: &Arc<Leaseholder>, holder: Arc<IntentHolder>) {
+        self.store.hlc().observe(holder.commits_at());
+        let identity = holder.identity.clone();
+        let left = (What::Laid(holder), Held::Count(Counted::default()));
+        self.ask_for(Prepared::new((identity, 0), left, None));
+    }
+
+    fn ask_for(self: &Arc<Leaseholder>, prepared: Arc<Prepared>) {
+        self.keep(&prepared);
         self.leave_prepared(&prepared, Timestamp::ZERO);
     }
 
-    /// How a transaction has ended, of which the anchor is here: its commit timestamp; zero: it has not committed, and never will. Asked
-    /// by who has intents of it, so it was prepared here before.
-    pub(super) async fn outcome_of(&self, identity: &TxnIdentity) -> Result<Timestamp, TxnError> {
+    /// How a transaction has ended, of which the anchor is here. Asked by who has intents of it, and will not settle it any more.
+    pub(super) async fn outcome_of(&self, identity: &TxnIdentity) -> Result<Ended, TxnError> {
         let never = CancelToken::default();
         if let Some(prepared) = self.prepared.find(&identity.txn_id)
             && !self.unless_over(&never, prepared.has_ended()).await?
@@ -453,11 +559,11 @@ impl Leaseholder {
         if self.engine().get(Cf::Local, &key, &mut stored)? {
             let record = TxnRecord::read(&stored)?;
             if record.status() == RecordStatus::Committed {
-                return Ok(Timestamp(record.commit_ts));
+                return Ok(Ended { commit_ts: record.commit_ts, ignored: record.ignored_seqs });
             }
         }
         self.confirm_newest(&never).await?;
-        Ok(Timestamp::ZERO)
+        Ok(Ended::default())
     }
 
     /// Has a transaction's intents become versions that has committed elsewhere; returns when there are none in the span any more.
@@ -472,12 +578,12 @@ impl Leaseholder {
     }
 
     /// Asks the anchor's leaseholder how a transaction has ended. `None`: by then this tenure is over.
-    async fn ask_anchor(&self, prepared: &Prepared) -> Option<Timestamp> {
+    async fn ask_anchor(&self, prepared: &Prepared) -> Option<Ended> {
         if self.faults.abort_unasked {
-            return Some(Timestamp::ZERO);
+            return Some(Ended::default());
         }
         if self.faults.commit_unasked {
-            return Some(prepared.latch.held_at());
+            return Some(Ended { commit_ts: prepared.what.commits_at().0, ignored: Vec::new() });
         }
         let (identity, never) = (&prepared.identity, CancelToken::default());
         while !self.is_over() {
@@ -485,8 +591,8 @@ impl Leaseholder {
             let asked = crew.link.look(None, Body::AskOutcome(identity.into()), None, &never);
             match self.unless_over(&never, asked).await {
                 Ok(Ok(reply)) => {
-                    if let Outcome::Ended(commit_ts) = reply.outcome {
-                        return Some(Timestamp(commit_ts));
+                    if let Outcome::Ended(ended) = reply.outcome {
+                        return Some(ended);
                     }
                 }
                 Ok(Err(error)) => tracing::debug!(%error, "how a transaction has ended is asked for again"),
@@ -543,14 +649,28 @@ impl Leaseholder {
 async fn decide(
     leaseholder: Arc<Leaseholder>,
     prepared: Arc<Prepared>,
-    Held { latch, taken }: Held,
+    held: Held,
     elsewhere: Vec<RecordSpan>,
     answer: oneshot::Sender<Result<Timestamp, TxnError>>,
 ) {
-    let (identity, commit_ts) = (&prepared.identity, prepared.latch.held_at());
-    let mut effects = leaseholder.evaluate(prepared.writes.clone(), identity, commit_ts);
+    let (identity, commit_ts) = (&prepared.identity, prepared.what.commits_at());
+    let tell = |outcome: Result<Timestamp, TxnError>| {
+        leaseholder.forget(&prepared, matches!(outcome, Err(TxnError::Ambiguous(_))));
+        // Nobody may wait any more.
+        let _ = answer.send(outcome);
+    };
+    let (latched, (latch, taken)) = match (&prepared.what, held) {
+        (What::Latched(latched, _), Held::Latches(latch, taken)) => (latched, (latch, taken)),
+        (What::Laid(holder), Held::Count(counted)) => {
+            let ignored = prepared.ignored.as_deref().unwrap_or_default();
+            let decision = Decision { commit_ts, ignored, elsewhere: &elsewhere };
+            return commit_intents::decide(&leaseholder, holder, decision, counted, tell).await;
+        }
+        _ => unreachable!("what is held belongs to what there is"),
+    };
+    let mut effects = leaseholder.evaluate(prepared.what.writes().to_vec(), identity, commit_ts);
     if !elsewhere.is_empty() {
-        let record = TxnRecord::committed(identity, commit_ts, elsewhere.clone());
+        let record = TxnRecord::committed(identity, commit_ts, elsewhere.clone(), Vec::new());
         effects.local.push(record.store(identity));
     }
     leaseholder.wrote(&prepared, commit_ts);
@@ -559,34 +679,49 @@ async fn decide(
         Ok(lease) => leaseholder
             .propose_commit(identity.clone(), lease, effects, latch, false, &never)
             .await
-            .map(|_| ()),
+            .map(|_| commit_ts),
         Err(error) => Err(error),
     };
-    leaseholder.forget(&prepared, matches!(proposed, Err(TxnError::Ambiguous(_))));
     drop(taken);
     let has_committed = proposed.is_ok();
-    // Nobody may wait any more.
-    let _ = answer.send(proposed.map(|()| commit_ts));
+    tell(proposed);
     if has_committed && !elsewhere.is_empty() {
         // Its own part may lie in several ranges.
-        prepared.latch.released().await;
+        latched.released().await;
         leaseholder.conclude_elsewhere(identity.clone(), commit_ts, elsewhere).await;
     }
 }
 
-/// Ends intents whose coordinator has left them.
-async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, committed: Timestamp) {
-    let Held { mut latch, taken } = prepared.take_held().await;
-    let known = (!committed.is_zero()).then_some(committed);
-    let commit_ts = match known {
-        Some(commit_ts) => Some(commit_ts),
+/// Ends what a transaction has here, as `ended` says; `None`: the anchor is asked.
+async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended: Option<Ended>) {
+    let held = prepared.take_held().await;
+    let ended = match ended {
+        Some(ended) => Some(ended),
         None => leaseholder.ask_anchor(&prepared).await,
     };
-    // The next leaseholder finds them.
-    let Some(commit_ts) = commit_ts else { return latch.poison() };
-    let (start, end) = prepared.span();
-    let spans = leaseholder.own_parts(&start, &end);
-    let end = resolution(&prepared.identity.txn_id, &spans, commit_ts);
+    let (mut latch, taken) = match (&prepared.what, held) {
+        (What::Latched(..), Held::Latches(latch, taken)) => (latch, taken),
+        (What::Laid(holder), Held::Count(counted)) => {
+            // The next leaseholder finds them.
+            let Some(Ended { commit_ts, ignored }) = ended else { return holder.lose() };
+            if commit_ts != 0 {
+                leaseholder.committers.note(Timestamp(commit_ts), prepared.session);
+                holder.commit(Timestamp(commit_ts), intervals(&ignored));
+                leaseholder.committed(Timestamp(commit_ts));
+            }
+            drop(counted);
+            let outcome = (Timestamp(commit_ts), &ignored[..]);
+            commit_intents::end(&leaseholder, holder, &holder.spans(), outcome, false).await;
+            return leaseholder.forget(&prepared, holder.is_lost());
+        }
+        _ => unreachable!("what is held belongs to what there is"),
+    };
+    let Some(Ended { commit_ts, ignored }) = ended else { return latch.poison() };
+    let (Some((first, _)), Some((last, _))) = (latch.keys().first(), latch.keys().last()) else {
+        unreachable!("something is prepared")
+    };
+    let spans = leaseholder.own_parts(first, &behind(last).into());
+    let end = resolution(&prepared.identity.txn_id, &spans, (Timestamp(commit_ts), &ignored));
     while let Err(error) = propose_apart(&leaseholder.store, leaseholder.lease, end.clone()).await {
         if leaseholder.is_over() {
             return latch.poison();
@@ -594,10 +729,10 @@ async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, commit
         tracing::debug!(%error, "intents are resolved later");
         leaseholder.store.env().runtime.sleep(TRY_AGAIN).await;
     }
-    if commit_ts.is_zero() {
+    if commit_ts == 0 {
         latch.did_not_write();
     } else {
-        leaseholder.wrote(&prepared, commit_ts);
+        leaseholder.wrote(&prepared, Timestamp(commit_ts));
     }
     drop(latch);
     drop(taken);
@@ -607,8 +742,10 @@ async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, commit
 impl Leaseholder {
     /// What was prepared takes effect: known before its latches go.
     fn wrote(&self, prepared: &Prepared, commit_ts: Timestamp) {
-        if !self.faults.forget_writes {
-            prepared.latch.keys().iter().for_each(|(key, _)| self.last_writes.wrote(key, commit_ts));
+        if let What::Latched(latch, _) = &prepared.what
+            && !self.faults.forget_writes
+        {
+            latch.keys().iter().for_each(|(key, _)| self.last_writes.wrote(key, commit_ts));
         }
         self.committers.note(commit_ts, prepared.session);
         self.committed(commit_ts);

@@ -218,14 +218,19 @@ pub(super) fn intents(
     commands.into_iter().map(|locks| Effects { format: EFFECTS_FORMAT, locks, ..Effects::default() })
 }
 
-/// What ends the intents that a transaction has in some spans, as committed, or with zero as aborted.
-pub(super) fn resolution(txn_id: &TxnId, spans: &[(Bytes, Bytes)], commit_ts: Timestamp) -> Effects {
+/// What ends the intents that a transaction has in some spans, as committed, or with zero as aborted; values of the numbers `ignored` are
+/// rolled back.
+pub(super) fn resolution(
+    txn_id: &TxnId,
+    spans: &[(Bytes, Bytes)],
+    (commit_ts, ignored): (Timestamp, &[u32]),
+) -> Effects {
     let spans = spans.iter().map(|(start, end)| ResolveSpan {
         start: start.clone(),
         end: end.clone(),
         txn_id: Bytes::copy_from_slice(txn_id),
         commit_ts: commit_ts.0,
-        ignored_seqs: Vec::new(),
+        ignored_seqs: ignored.to_vec(),
     });
     Effects { format: EFFECTS_FORMAT, resolves: spans.collect(), ..Effects::default() }
 }
@@ -252,7 +257,8 @@ async fn commit_over_ranges(
     let mut unresolved = Unresolved { identity, commit_ts, span, is_elsewhere: !elsewhere.is_empty() };
     let mut spans = vec![RecordSpan { start: unresolved.span.0.clone(), end: unresolved.span.1.clone() }];
     spans.extend(elsewhere);
-    local.push(TxnRecord::committed(&unresolved.identity, commit_ts, spans).store(&unresolved.identity));
+    let record = TxnRecord::committed(&unresolved.identity, commit_ts, spans, Vec::new());
+    local.push(record.store(&unresolved.identity));
     let decision = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };
     let mut laid = Ok(());
     for intents in commands {
@@ -288,10 +294,10 @@ impl Leaseholder {
         let is_committed = !unresolved.commit_ts.is_zero();
         let (txn_id, (first, behind_last)) = (&unresolved.identity.txn_id, &unresolved.span);
         let spans = self.own_parts(first, behind_last);
-        let mut end = resolution(txn_id, &spans, unresolved.commit_ts);
+        let mut end = resolution(txn_id, &spans, (unresolved.commit_ts, &[]));
         if self.faults.half_commits && is_committed {
             // What lies behind the first key is taken for aborted.
-            let mut rest = resolution(txn_id, &spans, Timestamp::ZERO).resolves;
+            let mut rest = resolution(txn_id, &spans, (Timestamp::ZERO, &[])).resolves;
             let cut = Bytes::from(behind(&unresolved.span.0));
             rest[0].start = cut.clone();
             end.resolves[0].end = cut;

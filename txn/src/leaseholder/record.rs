@@ -71,15 +71,20 @@ impl TxnRecord {
         }
     }
 
-    /// The record of a transaction that has committed, and has intents in these spans.
-    pub fn committed(identity: &TxnIdentity, commit_ts: Timestamp, spans: Vec<RecordSpan>) -> TxnRecord {
+    /// The record of a transaction that has committed, and has intents in these spans, whose values of some numbers are rolled back.
+    pub fn committed(
+        identity: &TxnIdentity,
+        commit_ts: Timestamp,
+        spans: Vec<RecordSpan>,
+        ignored_seqs: Vec<u32>,
+    ) -> TxnRecord {
         TxnRecord {
             format: RECORD_FORMAT,
             status: RecordStatus::Committed.into(),
             start_ts: identity.start_ts.0,
             commit_ts: commit_ts.0,
             spans,
-            ignored_seqs: Vec::new(),
+            ignored_seqs,
         }
     }
 

@@ -28,7 +28,7 @@ use super::commit::TxnIdentity;
 use super::commit_intents::end;
 use super::intent_holder::{SAMPLE_BYTES, SAMPLE_KEYS};
 use super::lock_table::Requester;
-use super::record::{RecordStatus, TxnRecord};
+use super::record::{RecordSpan, RecordStatus, TxnRecord};
 use crate::TxnError;
 
 /// Intents to a command of the resolution, and what a block of them counts for.
@@ -47,8 +47,15 @@ pub struct Unfinished {
     unsampled: (usize, usize),
     /// First and last key of its blocks.
     blocks: Vec<(Bytes, Bytes)>,
-    /// Where its anchor is another crew's: all of its keys, and when they are to be committed.
+    /// Where its anchor is another crew's: its keys, unless there are many, and the highest timestamp that it has written them at.
     elsewhere: Option<(Vec<Bytes>, Timestamp)>,
+}
+
+impl Unfinished {
+    /// Whether it is ended by more than one command, or may lie on what others have left.
+    fn is_large(&self) -> bool {
+        self.spans.len() > 1 || !self.blocks.is_empty()
+    }
 }
 
 /// Ends every transaction found in the store, save those of `awaited` that have not committed: these are returned. Runs before
@@ -65,10 +72,17 @@ pub async fn recover(
     };
     let (mut all, mut going_on) = (Vec::new(), BTreeMap::new());
     for (txn_id, mut unfinished) in find_unfinished(leaseholder)? {
-        if let Some((keys, write_ts)) = unfinished.elsewhere.take() {
-            leaseholder.recall(unfinished.identity, keys, write_ts);
-        } else if awaited.contains(&txn_id) && committed(&unfinished).is_none() {
+        if awaited.contains(&txn_id) && committed(&unfinished).is_none() {
             going_on.insert(txn_id, unfinished);
+        } else if let Some((keys, write_ts)) = unfinished.elsewhere.take() {
+            if unfinished.is_large() {
+                let Unfinished { identity, spans, samples, blocks, .. } = unfinished;
+                let (who, spans) = (nobody(leaseholder), (&spans[..], samples));
+                let holder = leaseholder.holders.doubt(identity, who, spans, blocks, write_ts);
+                leaseholder.recall_many(holder);
+            } else {
+                leaseholder.recall(unfinished.identity, keys, write_ts);
+            }
         } else {
             all.push(unfinished);
         }
@@ -82,15 +96,14 @@ pub async fn recover(
         tracing::info!(spans = unfinished.spans.len(), %commit_ts, "ending an unfinished transaction");
         let txn_id = unfinished.identity.txn_id;
         // Blocks may lie on what is taken up, too.
-        let is_large = unfinished.spans.len() > 1 || !unfinished.blocks.is_empty();
         let others_need = committed.filter(|record| is_elsewhere(leaseholder, record));
-        if !commit_ts.is_zero() && is_large && others_need.is_none() {
+        if !commit_ts.is_zero() && unfinished.is_large() {
             taken_up.insert(txn_id);
-            take_up(leaseholder, unfinished, commit_ts, ignored);
+            let elsewhere = others_need.map_or(Vec::new(), |record| record.spans.clone());
+            take_up(leaseholder, unfinished, (commit_ts, ignored), elsewhere);
             continue;
         }
-        let identity = &unfinished.identity;
-        let last = others_need.map_or_else(|| TxnRecord::remove(identity), |record| record.store(identity));
+        let last = others_need.is_none().then(|| TxnRecord::remove(&unfinished.identity));
         leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), last, None).await?;
     }
     // Records whose intents are gone: the stop came between.
@@ -107,7 +120,7 @@ pub async fn recover(
             continue;
         }
         let remove = TxnRecord::remove(&identity);
-        leaseholder.resolve(txn_id, &[], (Timestamp::ZERO, &[]), remove, None).await?;
+        leaseholder.resolve(txn_id, &[], (Timestamp::ZERO, &[]), Some(remove), None).await?;
     }
     Ok(going_on)
 }
@@ -118,21 +131,30 @@ fn is_elsewhere(leaseholder: &Leaseholder, record: &TxnRecord) -> bool {
         && record.spans.iter().any(|span| !leaseholder.has_span(&span.start, &span.end))
 }
 
-/// Goes on with what has committed, and is read as it is.
+/// Whose intents they are, in the lock table.
+fn nobody(leaseholder: &Leaseholder) -> Requester {
+    Requester { owner: leaseholder.new_owner(), session: 0, node: leaseholder.store.identity().store }
+}
+
+/// Goes on with what has committed, and is read as it is; `elsewhere`: others may have intents there.
 fn take_up(
     leaseholder: &Arc<Leaseholder>,
     unfinished: Unfinished,
-    commit_ts: Timestamp,
-    ignored_seqs: Vec<u32>,
+    (commit_ts, ignored_seqs): (Timestamp, Vec<u32>),
+    elsewhere: Vec<RecordSpan>,
 ) {
     let Unfinished { identity, spans, blocks, .. } = unfinished;
-    let node = leaseholder.store.identity().store;
-    let who = Requester { owner: leaseholder.new_owner(), session: 0, node };
+    let who = nobody(leaseholder);
     let ignored = ignored_seqs.as_chunks::<2>().0.iter().map(|[first, last]| (*first, *last)).collect();
     let holder = leaseholder.holders.take_up(identity, who, &spans, blocks, commit_ts, ignored);
     let task = {
         let leaseholder = Arc::clone(leaseholder);
-        async move { end(&leaseholder, &holder, &spans, (commit_ts, &ignored_seqs)).await }
+        async move {
+            end(&leaseholder, &holder, &spans, (commit_ts, &ignored_seqs), !elsewhere.is_empty()).await;
+            if !elsewhere.is_empty() {
+                leaseholder.conclude_elsewhere(holder.identity.clone(), commit_ts, elsewhere).await;
+            }
+        }
     };
     leaseholder.store.env().runtime.spawn("end of an earlier transaction", Box::pin(task));
 }
@@ -168,8 +190,7 @@ fn find_unfinished(leaseholder: &Leaseholder) -> Result<BTreeMap<TxnId, Unfinish
             std::collections::btree_map::Entry::Occupied(occupied) => occupied.into_mut(),
             std::collections::btree_map::Entry::Vacant(vacant) => {
                 let value = mvcc::decode_lock_value(key, Bytes::copy_from_slice(iter.value()))?;
-                let write_ts = Timestamp(value.write_ts);
-                let elsewhere = (!leaseholder.has_key(&value.anchor)).then(|| (Vec::new(), write_ts));
+                let elsewhere = (!leaseholder.has_key(&value.anchor)).then(Default::default);
                 let identity =
                     TxnIdentity { txn_id, anchor: value.anchor, start_ts: Timestamp(value.start_ts) };
                 vacant.insert(Unfinished {
@@ -183,8 +204,12 @@ fn find_unfinished(leaseholder: &Leaseholder) -> Result<BTreeMap<TxnId, Unfinish
                 })
             }
         };
-        if let Some((keys, _)) = &mut unfinished.elsewhere {
-            keys.push(Bytes::copy_from_slice(key));
+        if let Some((keys, write_ts)) = &mut unfinished.elsewhere {
+            let value = mvcc::decode_lock_value(key, Bytes::copy_from_slice(iter.value()))?;
+            *write_ts = Timestamp(value.write_ts).max(*write_ts);
+            if unfinished.spans.len() <= 1 {
+                keys.push(Bytes::copy_from_slice(key));
+            }
         }
         let (mut end, mut keys) = (Bytes::from(behind(key)), 1);
         if strength == Strength::Block {

@@ -40,10 +40,10 @@ impl Leaseholder {
         txn_id: TxnId,
         spans: &[(Bytes, Bytes)],
         (commit_ts, ignored_seqs): (Timestamp, &[u32]),
-        last: RawWrite,
+        mut last: Option<RawWrite>,
         holder: Option<&IntentHolder>,
     ) -> Result<(), TxnError> {
-        let (mut last, mut rest, env) = (Some(last), spans, self.store.env());
+        let (mut rest, env) = (spans, self.store.env());
         while !rest.is_empty() {
             let may_wait = holder.is_some_and(|holder| !commit_ts.is_zero() && !holder.is_awaited());
             let makes_room = may_wait && self.has_others(commit_ts);

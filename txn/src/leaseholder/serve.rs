@@ -183,8 +183,7 @@ impl Leaseholder {
                 return self.confirm_newest(&never).await.map(|()| found);
             }
             Body::AskOutcome(identity) => {
-                let ended = self.outcome_of(&TxnIdentity::try_from(&identity)?).await?;
-                return Ok(Outcome::Ended(ended.0));
+                return self.outcome_of(&TxnIdentity::try_from(&identity)?).await.map(Outcome::Ended);
             }
             Body::Conclude(word) => return self.take_conclusion(&word).await.map(|()| DONE),
             Body::Split(split) => return self.split(&split.key).await.map(|()| DONE),
@@ -696,9 +695,15 @@ impl Leaseholder {
         step: StepUnderWay<'_>,
         prepare: wire::Prepare,
     ) -> Result<Outcome, TxnError> {
-        let wire::Prepare { commit, waits } = prepare;
+        let wire::Prepare { commit, waits, are_laid, ignored } = prepare;
         let Kept { locks, reads, prepared, .. } = step.kept;
         add_reads(reads, &commit.reads, self.lease.sequence, &self.slots);
+        if are_laid {
+            let holder = step.session.holder().ok_or_else(malformed)?;
+            let (made, ts) = self.prepare_intents(&holder, step.node, intervals(&ignored)).await?;
+            *prepared = Some(made);
+            return Ok(Outcome::Prepared(ts.0));
+        }
         let request = Preparation {
             who: step.session.who,
             node: step.node,
@@ -795,8 +800,10 @@ impl Leaseholder {
     }
 
     /// Nothing of a session is left: intents that no commit has decided about are aborted, locks go.
-    async fn end_session(self: &Arc<Leaseholder>, session: &Session, mut kept: Kept) {
-        self.give_up_prepared(&mut kept);
+    async fn end_session(self: &Arc<Leaseholder>, session: &Session, kept: Kept) {
+        if let Some(prepared) = &kept.prepared {
+            self.conclude_prepared(prepared, Timestamp::ZERO).await;
+        }
         if let Some(holder) = session.holder()
             && let Some(done) = self.abort_intents(&holder)
         {

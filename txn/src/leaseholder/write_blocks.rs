@@ -29,7 +29,6 @@ use super::intent_holder::IntentHolder;
 use super::latch::LatchGuard;
 use super::lock::Patience;
 use super::propose::no_timestamp;
-use super::record::TxnRecord;
 use crate::{Isolation, TxnError};
 
 /// How often it is tried to have a span to oneself.
@@ -146,10 +145,11 @@ impl Leaseholder {
             let key = mvcc::lock_key(&first, Strength::Block, &identity.txn_id);
             RawWrite { key, value: Some(lock.encode_to_vec().into()) }
         });
+        let pending = self.first_record(identity, is_first);
         let effects = Effects {
             format: BLOCKS_FORMAT,
             locks: locks.collect(),
-            local: is_first.then(|| TxnRecord::pending(identity).store(identity)).into_iter().collect(),
+            local: pending.map(|record| record.store(identity)).into_iter().collect(),
             ..Effects::default()
         };
         self.propose(lease, effects, Some(latch), patience.cancel).await

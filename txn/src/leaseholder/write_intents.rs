@@ -19,7 +19,7 @@ use prost::Message;
 
 use super::Leaseholder;
 use super::admit::unless_canceled;
-use super::commit::KeyWrite;
+use super::commit::{KeyWrite, TxnIdentity};
 use super::intent_holder::IntentHolder;
 use super::lock::Patience;
 use super::read::{BlockReader, SeenIntents};
@@ -148,13 +148,19 @@ impl Leaseholder {
         }
         let [first, ..] = writes.as_slice() else { panic!("intents are written for some key") };
         holder.widen(&first.key, &writes.last().expect("not empty").key);
+        let pending = self.first_record(identity, is_first);
         let effects = Effects {
             format: EFFECTS_FORMAT,
             locks,
-            local: is_first.then(|| TxnRecord::pending(identity).store(identity)).into_iter().collect(),
+            local: pending.map(|record| record.store(identity)).into_iter().collect(),
             ..Effects::default()
         };
         self.propose(lease, effects, Some(latch), patience.cancel).await
+    }
+
+    /// The record that goes with a transaction's first intents, if its anchor is here.
+    pub(super) fn first_record(&self, identity: &TxnIdentity, is_first: bool) -> Option<TxnRecord> {
+        (is_first && self.has_key(&identity.anchor)).then(|| TxnRecord::pending(identity))
     }
 
     /// Whether each latched key has a committed value; notes what is there.

@@ -209,6 +209,23 @@ pub struct Prepare {
     /// It waits for who is in its way: nothing is latched for it elsewhere.
     #[prost(bool, tag = "2")]
     pub waits: bool,
+    /// Its writes here are intents; none are in the message.
+    #[prost(bool, tag = "3")]
+    pub are_laid: bool,
+    /// Rolled-back sequence numbers of these, as pairs first, last.
+    #[prost(uint32, repeated, tag = "4")]
+    pub ignored: Vec<u32>,
+}
+
+/// See [`Outcome::Ended`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Ended {
+    /// When it has committed; zero: it has not, and never will.
+    #[prost(fixed64, tag = "1")]
+    pub commit_ts: u64,
+    /// Rolled-back sequence numbers, as pairs first, last.
+    #[prost(uint32, repeated, tag = "2")]
+    pub ignored: Vec<u32>,
 }
 
 /// See [`Body::Settle`].
@@ -776,9 +793,9 @@ pub enum Outcome {
     /// Prepared at a timestamp; zero: not, as others are in its way.
     #[prost(fixed64, tag = "31")]
     Prepared(u64),
-    /// A transaction has ended, by a commit at this timestamp; zero: without one, and for good.
-    #[prost(fixed64, tag = "32")]
-    Ended(u64),
+    /// A transaction has ended.
+    #[prost(message, tag = "32")]
+    Ended(Ended),
     /// Keys that were asked for are another crew's by now. A commit may have taken effect before.
     #[prost(message, tag = "33")]
     Elsewhere(Done),

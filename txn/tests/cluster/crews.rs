@@ -87,7 +87,12 @@ fn a_commit_at_three_leaseholders_is_seen_by_every_gateway() {
 
 /// A node dies somewhere while another one, or itself, writes to all crews. What was written last, and what was acknowledged.
 fn killed(seed: u64) {
-    let cluster = Cluster::new(seed, DbConfig::default());
+    let mut config = DbConfig::default();
+    if seed % 2 == 1 {
+        // Each write goes out as an intent when the next one comes.
+        config.max_buffer_bytes = 8;
+    }
+    let cluster = Cluster::new(seed, config);
     cluster.run(async {
         lead_apart(&cluster).await;
         let (gateway, dies) = (seed as usize % NODES, seed as usize / NODES % NODES);

@@ -279,7 +279,6 @@ impl Client {
             Err(TxnError::Retry { .. } | TxnError::Deadlock { .. }) => false,
             Err(TxnError::LockTimeout | TxnError::Canceled) => true,
             Err(TxnError::Unavailable(_)) if self.endures => true,
-            Err(TxnError::Unsupported(_)) if self.log.is_apart => true,
             Err(other) => panic!("a commit failed with {other}"),
         }
     }
