@@ -277,9 +277,9 @@ impl Db {
             .with_target(|target| matches!(target, Target::Local(leaseholder) if !leaseholder.is_over()))
     }
 
-    /// Whether this node serves all keys.
-    pub fn serves_all(&self) -> bool {
-        self.has_lease() && !self.is_apart()
+    /// Whether this node serves the keys of `[start, end)` under the first range's lease.
+    pub fn has_lease_of(&self, start: &[u8], end: &[u8]) -> bool {
+        self.first.leaseholder().is_some_and(|first| !first.is_over() && first.has_span(start, end))
     }
 
     /// Whether this node serves a key.
@@ -502,19 +502,6 @@ impl Db {
                 let body = Body::Split(SplitAt { key: at.clone() });
                 link.look(None, body, None, &CancelToken::default()).await.map(|_| ())
             }
-        }
-    }
-
-    /// Has a range begin with the key `at` that is led by itself from now on, as what will be split from it. For the node that
-    /// leads the key now. Nothing but tests makes such ranges yet.
-    pub async fn split_apart(&self, at: &Bytes) -> Result<(), TxnError> {
-        let spans = [&self.config.watched, &self.config.followed];
-        if spans.into_iter().flatten().any(|(_, end)| end.is_empty() || at < end) {
-            return Err(TxnError::Unsupported("splitting the catalog".into()));
-        }
-        match self.crew(self.captain_of(at)).target() {
-            Target::Local(leaseholder) => leaseholder.split_apart(at).await,
-            Target::Remote(_) => Err(changed_leaseholder()),
         }
     }
 

@@ -8,6 +8,7 @@
 //! [`leaseholder::commit`], then [`gateway::intents`] (large transactions) and [`garbage`]. Where ranges are led apart: [`crews`],
 //! [`gateway::sides`], and commits over several crews, [`leaseholder::prepared`].
 
+mod apart;
 pub mod closed;
 mod crews;
 pub mod db;

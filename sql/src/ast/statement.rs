@@ -88,6 +88,7 @@ pub enum Statement {
     Reindex(Reindex),
     AlterTable(Box<AlterTable>),
     SplitAt(SplitAt),
+    RelocateLease(RelocateLease),
     Begin(TransactionModes),
     Commit {
         chain: bool,
@@ -755,6 +756,17 @@ pub struct SplitAt {
     pub rows: Vec<Vec<Expr>>,
     /// Ranges that begin there are to become a part of the ones before.
     pub merges: bool,
+    /// Each range that begins there is to have a lease of its own.
+    pub apart: bool,
+}
+
+/// ALTER RANGE … RELOCATE LEASE TO.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RelocateLease {
+    /// One of the ranges that the lease stands for.
+    pub range: i64,
+    /// Who is to have it.
+    pub node: i64,
 }
 
 /// An action of ALTER TABLE.

@@ -134,6 +134,7 @@ impl Binder<'_> {
             Statement::Reindex(reindex) => Utility::Reindex(reindex.clone()),
             Statement::AlterTable(alter) => Utility::AlterTable((**alter).clone()),
             Statement::SplitAt(split) => Utility::SplitAt(split.clone()),
+            Statement::RelocateLease(relocate) => Utility::RelocateLease(*relocate),
             Statement::Begin(modes) => Utility::Begin(modes.clone()),
             Statement::Commit { chain } => Utility::Commit { chain: *chain },
             Statement::Rollback { chain } => Utility::Rollback { chain: *chain },

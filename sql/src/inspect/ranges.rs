@@ -11,7 +11,7 @@ use crate::Result;
 use crate::types::Datum;
 
 table! {
-    "ranges" 13906 { "range_id" Int8, "start_key" Text, "end_key" Text, "node_id" Int8, "replica_id" Int8, "lease_replica_id" Int8, "lease_started_at" TimestampTz, "term" Int8, "applied_index" Int8, "first_log_index" Int8, "last_log_index" Int8, "complete_until" TimestampTz, "kept_since" TimestampTz }
+    "ranges" 13906 { "range_id" Int8, "start_key" Text, "end_key" Text, "node_id" Int8, "replica_id" Int8, "lease_replica_id" Int8, "lease_started_at" TimestampTz, "term" Int8, "applied_index" Int8, "first_log_index" Int8, "last_log_index" Int8, "complete_until" TimestampTz, "kept_since" TimestampTz, "crew" Int8 }
 }
 
 /// Until when a replica has all that was committed. A live store knows more of that than its log: it leads, or was told what is
@@ -53,6 +53,7 @@ fn open(inspected: &Inspected, _: &Wanted) -> Result<Box<dyn StoreRows>> {
             number(replica.log.last),
             time(complete_until(inspected, replica)),
             time(replica.thresholds.gc),
+            number(replica.descriptor.captain()),
         ]
     });
     Ok(Box::new(All(rows.collect())))

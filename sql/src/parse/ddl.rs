@@ -5,8 +5,8 @@ use super::lex::Kind;
 use crate::ast::{
     ABSENT, AlterAction, AlterSequence, AlterTable, AlterWord, ColumnDef, ColumnStorage, CreateIndex,
     CreateSequence, CreateTable, Drop, DropAbsent, Expr, ExprKind, Ident, IdentityDef, IndexItem, KeysOf,
-    Like, ObjectName, OnCommit, OrderItem, Reindex, ReindexTarget, ReplicaIdentity, SequenceChange,
-    SequenceOptions, SplitAt, Statement, StorageOptions, Truncate, TypeName,
+    Like, ObjectName, OnCommit, OrderItem, Reindex, ReindexTarget, RelocateLease, ReplicaIdentity,
+    SequenceChange, SequenceOptions, SplitAt, Statement, StorageOptions, Truncate, TypeName,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::types::collation;
@@ -781,6 +781,11 @@ impl Parser<'_> {
             self.advance()?;
             return self.rename_member(is_rule);
         }
+        if self.eat_word("range")? {
+            let range = self.signed_integer()?;
+            self.expect_words(&["relocate", "lease", "to"])?;
+            return Ok(Statement::RelocateLease(RelocateLease { range, node: self.signed_integer()? }));
+        }
         if self.eat_word("policy")? {
             return self.alter_policy();
         }
@@ -848,7 +853,8 @@ impl Parser<'_> {
             }
         }
         let rows = self.comma_separated(|p| p.parenthesized(Parser::expr))?;
-        Ok(Statement::SplitAt(SplitAt { of, rows, merges }))
+        let apart = !merges && self.eat_word("apart")?;
+        Ok(Statement::SplitAt(SplitAt { of, rows, merges, apart }))
     }
 
     fn rename(&mut self, index: bool) -> Result<AlterAction> {

@@ -103,6 +103,7 @@ pub enum Utility {
     SetConstraints(ast::SetConstraints),
     Set(ast::Set),
     SplitAt(ast::SplitAt),
+    RelocateLease(ast::RelocateLease),
     ShowRanges(ast::KeysOf),
     /// SHOW; `None`: ALL.
     Show(Option<String>),

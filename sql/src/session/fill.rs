@@ -37,7 +37,7 @@ impl Session {
         txn.txn.begin_part();
         if is_alone
             && txn.options.isolation != Isolation::RepeatableRead
-            && self.node.db().serves_all()
+            && super::ranges::lies_with_catalog_here(self.node.db(), table)
             && txn.has_made(table, &self.node.catalog())
         {
             bulk.load_with(Filling::begin(&self.node, &mut txn.txn, &mut txn.changes, table).await?);

@@ -1,12 +1,16 @@
-//! Which ranges a table's keys lie in: ALTER … SPLIT AT and MERGE AT, and SHOW RANGES.
+//! Which ranges a table's keys lie in: ALTER … SPLIT AT and MERGE AT, and SHOW RANGES; and who leads them: ALTER RANGE.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::seam::NodeId;
+use cairn_raft::RangeId;
+use cairn_raft::command::ReplicaRole;
+use cairn_txn::Db;
 
 use super::describe::text_column;
 use super::{ResultSink, Session};
-use crate::ast::{Execute, Ident, KeysOf, SplitAt};
+use crate::ast::{Execute, Ident, KeysOf, RelocateLease, SplitAt};
 use crate::catalog::TableDesc;
 use crate::catalog::privilege::Rights;
 use crate::inspect::objects::Objects;
@@ -21,7 +25,20 @@ use crate::{Result, SqlError, SqlState};
 pub(super) fn columns() -> Vec<OutputColumn> {
     let number = |name| OutputColumn { ty: Type::new(TypeKind::Int8), ..text_column(name) };
     let (start, end) = (text_column("start_key"), text_column("end_key"));
-    vec![start, end, number("range_id"), number("lease_holder"), text_column("replicas"), number("size_mb")]
+    vec![
+        start,
+        end,
+        number("range_id"),
+        number("crew"),
+        number("lease_holder"),
+        text_column("replicas"),
+        number("size_mb"),
+    ]
+}
+
+/// Whether this node serves all of a table under the lease that the catalog has, too. New tables lie there.
+pub(super) fn lies_with_catalog_here(db: &Db, table: &TableDesc) -> bool {
+    table.indexes.iter().all(|index| db.has_lease_of(&key::index_prefix(index.id), &key::index_end(index.id)))
 }
 
 impl Session {
@@ -89,14 +106,62 @@ impl Session {
             }
             keys.push(Bytes::from(key));
         }
+        // A crew has keys of one index only: whatever lies behind, as all tables that are still to come, stays with the catalog.
+        let end = Bytes::copy_from_slice(&key::index_end(table.indexes[position].id));
         for key in keys {
             if split.merges {
                 self.node.db().merge(&key).await?;
+            } else if split.apart {
+                self.node.db().lead_apart(&key, &end, &self.cancel).await?;
             } else {
                 self.node.db().split(&key).await?;
             }
         }
         Ok(tag.into())
+    }
+
+    pub(super) async fn relocate_lease(&mut self, relocate: RelocateLease) -> Result<String> {
+        const TAG: &str = "ALTER RANGE";
+        self.check_alone(TAG)?;
+        self.node.catch_up(&self.cancel).await?;
+        let (captain, to) = self.check_relocation(relocate)?;
+        self.node.db().relocate(captain, to, &self.cancel).await?;
+        Ok(TAG.into())
+    }
+
+    /// The captain whose lease is meant, and the node, if this session may give it to that one.
+    fn check_relocation(
+        &mut self,
+        RelocateLease { range, node }: RelocateLease,
+    ) -> Result<(RangeId, NodeId)> {
+        let (view, db) = (Arc::clone(&self.derived().view), Arc::clone(self.node.db()));
+        let found = u64::try_from(range).ok().and_then(|range| db.store().descriptor(range));
+        let found = found.ok_or_else(|| {
+            SqlError::new(SqlState::UNDEFINED_OBJECT, format!("range {range} does not exist"))
+        })?;
+        let spans = db.store().ranges().of_crew(found.captain());
+        let has_all = |index| {
+            let (first, behind) = (key::index_prefix(index), key::index_end(index));
+            spans
+                .iter()
+                .all(|(start, end)| start[..] >= first[..] && !end.is_empty() && end[..] <= behind[..])
+        };
+        let owns = |table: &Arc<TableDesc>| {
+            table.indexes.iter().any(|index| has_all(index.id))
+                && view.catalog.acts_for(view.acting.current.id, table.owner)
+        };
+        if !view.acting.current.is_superuser && !view.catalog.tables().any(owns) {
+            let message = format!("must be owner of all that is led with range {range}");
+            return Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message));
+        }
+        let mut voters = found.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
+        let Some(to) = voters.find(|replica| u64::try_from(node) == Ok(replica.store)).map(|to| to.store)
+        else {
+            let message = format!("node {node} has no vote in range {range}");
+            let hint = "cairn_internal.replicas shows the voters.";
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
+        };
+        Ok((found.captain(), to))
     }
 
     pub(super) fn show_ranges(
@@ -110,6 +175,11 @@ impl Session {
         let mut needs = Needs::default();
         needs.add(0, table.id, Rights::SELECT);
         self.check_rights(&needs)?;
+        // The store that serves it is founded anew, with one range.
+        if self.node.stopped().is_some() {
+            let hint = "cairn_internal.ranges shows what the store has.";
+            return Err(SqlError::unsupported("SHOW RANGES on a stopped node").hint(hint));
+        }
         let id = table.indexes[position].id;
         let (first, behind) = (key::index_prefix(id), key::index_end(id));
         let store = self.node.db().store();
@@ -132,7 +202,7 @@ impl Session {
             if range.start[..] >= behind[..] || !range.end.is_empty() && range.end[..] <= first[..] {
                 continue;
             }
-            let holder = store.leaseholder_hint(range.range);
+            let holder = store.leaseholder_hint(range.captain());
             // Of what was asked for, as are the bounds.
             let end = if range.end.is_empty() { &behind[..] } else { (&range.end[..]).min(&behind[..]) };
             let bytes = size::of_span(&**store.engine(), (&range.start[..]).max(&first[..]), end);
@@ -143,6 +213,7 @@ impl Session {
                 bound(&range.start),
                 bound(&range.end),
                 Datum::Int8(range.range as i64),
+                Datum::Int8(range.captain() as i64),
                 holder.map_or(Datum::Null, |node| Datum::Int8(node as i64)),
                 Datum::text(format!("{{{}}}", stores.join(","))),
                 Datum::Int8((bytes >> 20) as i64),

@@ -135,6 +135,7 @@ impl Session {
                 "SHOW".into()
             }
             Utility::SplitAt(split) => self.split_at(split).await?,
+            Utility::RelocateLease(relocate) => self.relocate_lease(*relocate).await?,
             Utility::Explain { plan, options } => {
                 let lines = self.explain(plan, *options, &work.params).await?;
                 let context = self.derived().text.clone();
@@ -780,7 +781,7 @@ impl Session {
                     && txn.options.isolation != Isolation::RepeatableRead
                     && self.portals.is_empty()
                     && self.cursors.views().next().is_none()
-                    && self.node.db().serves_all()
+                    && super::ranges::lies_with_catalog_here(self.node.db(), table)
                     && txn.has_made(table, &self.node.catalog())
                 {
                     let filling = Filling::begin(&self.node, &mut txn.txn, &mut txn.changes, table).await?;

@@ -187,6 +187,8 @@ impl Leaseholder {
             }
             Body::Conclude(word) => return self.take_conclusion(&word).await.map(|()| DONE),
             Body::Split(split) => return self.split(&split.key).await.map(|()| DONE),
+            Body::SplitApart(split) => return self.split_apart(&split.key).await.map(|()| DONE),
+            Body::Cede(to) => return self.cede(to).await.map(|()| DONE),
             Body::Clear(wire::Clear { span, given_up }) => {
                 return garbage::clear(self, &[(span.start, span.end)], Timestamp(given_up))
                     .await

@@ -50,7 +50,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51"
     )]
     pub body: Option<Body>,
 }
@@ -180,6 +180,12 @@ pub enum Body {
     /// A range is split.
     #[prost(message, tag = "37")]
     Split(SplitAt),
+    /// The same, and the right part gets a lease of its own.
+    #[prost(message, tag = "50")]
+    SplitApart(SplitAt),
+    /// The lease is to be this node's.
+    #[prost(uint64, tag = "51")]
+    Cede(u64),
     /// A step: a commit over several crews is prepared.
     #[prost(message, tag = "38")]
     Prepare(Prepare),

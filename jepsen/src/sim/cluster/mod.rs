@@ -577,7 +577,7 @@ impl Run<'_> {
                     && let Some(at) = nth_key(&layers.store, key)
                 {
                     world.outside.trace.note("nemesis", || format!("split apart {}", at.escape_ascii()));
-                    // It fails where another node leads the key, and in the catalog.
+                    // It fails in the catalog, and while the lease moves.
                     runtime.spawn("split", Box::pin(async move { drop(layers.db.split_apart(&at).await) }));
                 }
             }

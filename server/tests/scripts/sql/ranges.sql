@@ -57,3 +57,11 @@ BEGIN;
 --! cairn: PostgreSQL has no ranges
 ALTER TABLE accounts MERGE AT VALUES (1);
 ROLLBACK;
+--! cairn: PostgreSQL has no ranges
+ALTER TABLE accounts SPLIT AT VALUES (1) APART;
+--! cairn: PostgreSQL has no ranges
+ALTER RANGE 1 RELOCATE LEASE TO 1;
+--! cairn: PostgreSQL has no ranges
+ALTER RANGE 1 RELOCATE LEASE TO 2;
+--! cairn: PostgreSQL has no ranges
+ALTER RANGE 2 RELOCATE LEASE TO 1;
