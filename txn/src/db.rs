@@ -423,6 +423,7 @@ impl Db {
 
     /// What other gateways have committed into the watched span by now; what is in flight is waited for.
     pub async fn ask_watch(&self) -> Result<Watch, TxnError> {
+        self.first.link.await_strays().await?;
         if let Target::Local(leaseholder) = self.target() {
             match leaseholder.ask_watch(self.node).await {
                 // Whoever is next tells.

@@ -27,6 +27,7 @@ pub use error::TxnError;
 pub use gateway::rest::Rest;
 pub use gateway::span_reader::SpanReader;
 pub use gateway::turns::Habit;
+pub use leaseholder::admit::unless_canceled;
 pub use leaseholder::commit::CONCURRENT_UPDATE;
 pub use leaseholder::lock_table::LockEntry;
 pub use leaseholder::watched::Watch;

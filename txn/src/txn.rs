@@ -301,6 +301,11 @@ impl Txn {
         self.options.read_only = read_only;
     }
 
+    /// What cancels its statements.
+    pub fn cancel_token(&self) -> &CancelToken {
+        &self.options.cancel
+    }
+
     /// `lock_timeout` from the next request on; zero: nobody is waited for. Returns what it was.
     pub fn set_lock_timeout(&mut self, timeout: Option<Duration>) -> Option<Duration> {
         let aside = self.aside.iter_mut().map(|side| &mut side.participant);

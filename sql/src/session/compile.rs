@@ -138,7 +138,7 @@ impl Session {
         // What is not there may have been made by another node just now.
         if compiled.is_err() {
             // By this session, or by another one meanwhile.
-            Box::pin(self.node.catch_up()).await?;
+            Box::pin(self.node.catch_up(&self.cancel)).await?;
             if self.node.catalog_version() != version {
                 return self.compile_by_cache(statement, types, key.as_ref());
             }

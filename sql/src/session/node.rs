@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_txn::{CancelToken, Db, LockEntry, Txn, TxnOptions, Watch};
+use cairn_txn::{CancelToken, Db, LockEntry, Txn, TxnOptions, Watch, unless_canceled};
 use parking_lot::{Mutex, RwLock};
 
 use super::ConnectionInfo;
@@ -342,16 +342,20 @@ impl SqlNode {
     /// After `txn` has locked an object: waits for schema changes of this node that have committed but are not yet
     /// in the cache, and takes up those of other nodes.
     pub async fn catch_up_with(&self, txn: &Txn) -> Result<()> {
-        self.await_publication().await;
+        self.await_publication(txn.cancel_token()).await?;
         if txn.watch() != self.watch() {
-            Box::pin(self.catch_up()).await?;
+            Box::pin(self.catch_up(txn.cancel_token())).await?;
         }
         Ok(())
     }
 
     /// Takes up the schema changes of other nodes that have committed up to now.
-    pub async fn catch_up(&self) -> Result<()> {
-        self.await_publication().await;
+    pub async fn catch_up(&self, cancel: &CancelToken) -> Result<()> {
+        self.await_publication(cancel).await?;
+        unless_canceled(cancel, self.take_up()).await?
+    }
+
+    async fn take_up(&self) -> Result<()> {
         let _turn = self.catching_up.lock().await;
         let watch = self.db.ask_watch().await?;
         if watch == self.watch() {
@@ -363,10 +367,11 @@ impl SqlNode {
         Ok(())
     }
 
-    async fn await_publication(&self) {
+    async fn await_publication(&self, cancel: &CancelToken) -> Result<()> {
         if self.publishing.load(Ordering::SeqCst) > 0 {
-            let _ = Box::pin(self.publication.read()).await;
+            drop(Box::pin(unless_canceled(cancel, self.publication.read())).await?);
         }
+        Ok(())
     }
 
     /// Whether a schema change is committing now.
@@ -383,7 +388,8 @@ impl SqlNode {
     ) -> Result<Timestamp> {
         self.publishing.fetch_add(1, Ordering::SeqCst);
         let mut publication = Publication { node: Arc::clone(self), guard: None, done: false };
-        publication.guard = Some(Arc::clone(&self.publication).write_owned().await);
+        let turn = Arc::clone(&self.publication).write_owned();
+        publication.guard = Some(unless_canceled(txn.cancel_token(), turn).await?);
         let outcome = txn.commit().await;
         match &outcome {
             Ok(ts) => self.publish(changes, *ts),

@@ -74,7 +74,7 @@ impl Session {
         if split.merges && !self.node.db().store().is_alone() {
             return Err(SqlError::unsupported(format!("{clause} on a cluster")));
         }
-        self.node.catch_up().await?;
+        self.node.catch_up(&self.cancel).await?;
         let (table, position) = self.index_of(&split.of)?;
         let view = Arc::clone(&self.derived().view);
         if !view.catalog.acts_for(view.acting.current.id, table.owner) {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use cairn_txn::CancelToken;
+
 use super::settings::Settings;
 use super::{Session, SqlNode};
 use crate::catalog::dependency::Part;
@@ -21,7 +23,7 @@ pub struct Credentials {
 
 impl SqlNode {
     pub(super) async fn find_credentials(&self, user: &str) -> Result<Credentials> {
-        self.catch_up().await?;
+        self.catch_up(&CancelToken::default()).await?;
         let catalog = self.catalog();
         let role = catalog.roles.find(user);
         let password = role.and_then(|role| role.password.clone());
@@ -171,7 +173,7 @@ impl Session {
             let message = format!("cannot set parameter \"{name}\" within security-definer function");
             return Err(denied(message));
         }
-        self.node.catch_up().await?;
+        self.node.catch_up(&self.cancel).await?;
         let catalog = self.present();
         check_identity(&self.settings, &self.login, &catalog.roles, name, value)?;
         self.settings.set(name, value, local)?;

@@ -285,7 +285,7 @@ impl Session {
             self.routines.notices.clear();
             self.undo_routines();
             if error.fields().stale {
-                Box::pin(self.node.catch_up()).await?;
+                Box::pin(self.node.catch_up(&self.cancel)).await?;
             }
             Box::pin(self.fetch_wanted(tries)).await?;
             let first = self.txn.as_ref().is_some_and(|t| t.statements == 0);

@@ -41,7 +41,7 @@ impl Session {
     pub(super) async fn vacuum(&mut self, vacuum: &Vacuum, sink: &mut dyn ResultSink) -> Result<()> {
         let tending = Tending { what: "vacuum", skips_locked: vacuum.skip_locked, verbose: vacuum.verbose };
         self.check_alone("VACUUM")?;
-        self.node.catch_up().await?;
+        self.node.catch_up(&self.cancel).await?;
         let mut tables = self.tended(&vacuum.tables, tending, sink)?;
         // What its own snapshot would hold back is to go.
         self.rollback().await;
@@ -116,7 +116,7 @@ impl Session {
     pub(super) async fn analyze(&mut self, analyze: &Analyze, sink: &mut dyn ResultSink) -> Result<()> {
         let tending =
             Tending { what: "analyze", skips_locked: analyze.skip_locked, verbose: analyze.verbose };
-        self.node.catch_up().await?;
+        self.node.catch_up(&self.cancel).await?;
         let tables = self.tended(&analyze.tables, tending, sink)?;
         self.analyze_tables(tables, tending, sink).await
     }
@@ -162,7 +162,7 @@ impl Session {
         if is_system && reindex.concurrently {
             return refused("cannot reindex system catalogs concurrently");
         }
-        self.node.catch_up().await?;
+        self.node.catch_up(&self.cancel).await?;
         let (role, catalog) = (self.derived().view.acting.current.id, self.present());
         let whole = match is_schema {
             true => catalog.schema_named(named).ok_or_else(|| {

@@ -556,7 +556,7 @@ impl Session {
         if txn.past.is_some() {
             // Its catalog stays as it was, but rights are those of now.
             if executable.reads_catalog {
-                Box::pin(node.catch_up()).await?;
+                Box::pin(node.catch_up(&self.cancel)).await?;
             }
             self.check_rights(&executable.plan.needs)?;
             return Ok(true);
@@ -570,7 +570,7 @@ impl Session {
             txn.lock_relation(table.id, *strength).await?;
         }
         if executable.reads_catalog {
-            Box::pin(node.catch_up()).await?;
+            Box::pin(node.catch_up(&self.cancel)).await?;
         } else {
             node.catch_up_with(&txn.txn).await?;
         }

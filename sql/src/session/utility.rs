@@ -528,7 +528,7 @@ impl Session {
         if self.txn.as_ref().is_some_and(|t| t.options.read_only) {
             return Err(read_only(verb(utility)));
         }
-        self.node.catch_up().await?;
+        self.node.catch_up(&self.cancel).await?;
         let (mut tries, before) = (0, self.present_changes().clone());
         loop {
             self.ensure_transaction();

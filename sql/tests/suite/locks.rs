@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use crate::nodes::{session, with_nodes};
 use crate::sink::Rows;
-use crate::world::{Seeded, Tasks};
+use crate::world::{Fate, Seeded, Tasks};
 use cairn_kv::seam::Runtime;
+use cairn_sql::SqlState;
 use cairn_sql::session::{Session, SqlNode};
 use cairn_sql::storage::check::check_tables;
 
@@ -542,4 +543,43 @@ fn a_row_that_stays_is_in_the_way_at_once() {
         }
         holder.close().await;
     });
+}
+
+/// A gateway is not told of its own changes of the schema, and this one it has given up.
+#[test]
+fn a_schema_change_that_arrives_after_it_was_given_up_is_seen_where_it_came_from() {
+    let arrived = Arc::new(AtomicBool::new(false));
+    for seed in 0..4 {
+        let arrived = Arc::clone(&arrived);
+        with_nodes(seed, move |world, [near, far]| async move {
+            let runtime = Tasks(Arc::clone(&world.executor));
+            let (mut changer, mut older) = (session(&far, 1), session(&far, 2));
+            sql(&mut changer, "CREATE TABLE t (a bigint PRIMARY KEY); INSERT INTO t VALUES (1)").await;
+            // While this one is open, only the end of the other one tells the leaseholder that it is over.
+            sql(&mut older, "CREATE TABLE other ()").await;
+            sql(&mut older, "BEGIN; LOCK other").await;
+            sql(&mut changer, "BEGIN; ALTER TABLE t ADD b bigint DEFAULT 7").await;
+            world.line.set_fates(&[Fate::Held]);
+            world.line.set_always(Some(Fate::Lost));
+            let (cancel, mut rows) = (changer.cancel_token(), Rows::default());
+            let cancels = async {
+                runtime.sleep(Duration::from_millis(10)).await;
+                cancel.cancel();
+            };
+            let (outcome, ()) = futures_util::join!(changer.simple_query("COMMIT", &mut rows), cancels);
+            assert_eq!(outcome.err().map(|error| error.state()), Some(SqlState::COMPLETION_UNKNOWN));
+            runtime.sleep(Duration::from_millis(10)).await;
+            world.line.set_always(None);
+            let arrives = async {
+                runtime.sleep(Duration::from_millis(5)).await;
+                world.line.deliver();
+            };
+            futures_util::join!(sql(&mut changer, "SELECT * FROM t"), arrives);
+            runtime.sleep(Duration::from_secs(1)).await;
+            let committed = sql(&mut session(&near, 1), "SELECT * FROM t").await;
+            arrived.fetch_or(committed == [[1, 7]], Ordering::SeqCst);
+            assert_eq!(sql(&mut changer, "SELECT * FROM t").await, committed, "seed {seed}");
+        });
+    }
+    assert!(arrived.load(Ordering::SeqCst));
 }

@@ -11,6 +11,7 @@ use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{LeaseChanges, RangeId, Store};
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::sync::Notify;
 
 use super::follower::{self, Near};
 use super::open_sessions::{OpenSessions, SentStep, leaves_session};
@@ -66,6 +67,9 @@ pub struct RemoteLeaseholder {
     sessions: Mutex<OpenSessions>,
     gc_threshold: AtomicU64,
     follower_reads: AtomicU64,
+    /// Commits that were given up, and may yet arrive.
+    strays: AtomicU64,
+    stray_ended: Notify,
     /// Read timestamps in use here.
     pub live: LiveTxns,
 }
@@ -164,6 +168,8 @@ impl RemoteLeaseholder {
             sessions: Mutex::default(),
             gc_threshold: AtomicU64::new(0),
             follower_reads: AtomicU64::new(0),
+            strays: AtomicU64::new(0),
+            stray_ended: Notify::new(),
             live: LiveTxns::default(),
             store,
         });
@@ -241,6 +247,25 @@ impl RemoteLeaseholder {
     /// The newest watch that was told.
     pub fn watch(&self) -> Watch {
         *self.watch.lock()
+    }
+
+    /// Waits until no commit that was given up here can arrive any more. A gateway is not told of its own commits: what it reads
+    /// before that may be changed behind its back.
+    pub async fn await_strays(&self) -> Result<(), TxnError> {
+        let mut patience = None;
+        loop {
+            let ended = self.stray_ended.notified();
+            if self.strays.load(Ordering::SeqCst) == 0 {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                () = ended => {}
+                () = patience.get_or_insert_with(|| self.store.env().runtime.sleep(PATIENCE)) => {
+                    return Err(TxnError::Unavailable("a commit of this node is still on its way".into()));
+                }
+            }
+        }
     }
 
     /// Who leads the range, as far as this node's replica knows.
@@ -575,6 +600,8 @@ pub struct RemoteSession {
     is_over: bool,
     /// The leaseholder does not know it any more.
     is_lost: bool,
+    /// A commit was sent, and not answered.
+    is_stray: bool,
     /// The transaction has committed elsewhere then.
     committed: Timestamp,
 }
@@ -584,8 +611,9 @@ impl RemoteSession {
     pub fn new(link: Arc<RemoteLeaseholder>, session: u64, lock_timeout: Option<Duration>) -> RemoteSession {
         let txn = TxnRef { number: 0, step: 0, session, lock_timeout: None, lease: 0 };
         let gateway = Gateway::default();
+        let committed = Timestamp::ZERO;
         let mut session =
-            RemoteSession { link, gateway, txn, is_over: false, is_lost: false, committed: Timestamp::ZERO };
+            RemoteSession { link, gateway, txn, is_over: false, is_lost: false, is_stray: false, committed };
         session.set_lock_timeout(lock_timeout);
         session
     }
@@ -633,7 +661,9 @@ impl RemoteSession {
     /// earlier lease, it may be tried again under this one.
     pub async fn commit(&mut self, body: Body, cancel: &CancelToken) -> Result<Asked, TxnError> {
         let is_commit = matches!(body, Body::Commit(_));
+        self.is_stray = true;
         let reply = self.take_step(body, None, None, cancel).await;
+        self.is_stray = matches!(reply, Err(Failed::Unknown(_) | Failed::GivenUp));
         let is_over = match &reply {
             Ok(_) | Err(Failed::NoSession) => true,
             Err(Failed::With(_) | Failed::Elsewhere) => !leaves_session(self.txn, is_commit),
@@ -736,6 +766,8 @@ impl RemoteSession {
         let link = Arc::clone(&self.link);
         let (gateway, committed) = (self.gateway, self.committed.0);
         let txn = TxnRef { step: self.txn.step + 1, ..self.txn };
+        let strays = u64::from(self.is_stray);
+        link.strays.fetch_add(strays, Ordering::SeqCst);
         let task = async move {
             // Its number is announced as ended, so this is in vain only while older ones are open.
             let end = request_of(Some(txn), Body::End(End { confirm_at: 0, committed }));
@@ -744,6 +776,8 @@ impl RemoteSession {
             {
                 link.store.env().runtime.sleep(LONGEST_PAUSE).await;
             }
+            link.strays.fetch_sub(strays, Ordering::SeqCst);
+            link.stray_ended.notify_waiters();
         };
         self.link.store.env().runtime.spawn("end of a session", Box::pin(task));
     }

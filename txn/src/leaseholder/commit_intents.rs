@@ -21,7 +21,7 @@ use super::commit::marker;
 use super::followed::Counting;
 use super::intent_holder::IntentHolder;
 use super::lock::Patience;
-use super::propose::{given_up, no_timestamp};
+use super::propose::no_timestamp;
 use super::record::{RecordSpan, TxnRecord};
 use super::watched::InFlight;
 use super::{Leaseholder, Own};
@@ -101,15 +101,8 @@ impl Leaseholder {
             decide(&leaseholder, &holder, decision, counted, tell).await;
         };
         self.store.env().runtime.spawn("commit of a large transaction", Box::pin(task));
-        // As in `propose`: the locks stay until it is counted.
-        let decided =
-            if is_watched { Some(outcome.await) } else { self.with_grace(patience.cancel, outcome).await };
-        match decided {
-            Some(outcome) => {
-                outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
-            }
-            None => Err(given_up()),
-        }
+        let outcome = self.unless_given_up(is_watched, patience.cancel, outcome).await?;
+        outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
     }
 
     /// Settles when a transaction commits, if it does: above every read of its keys.

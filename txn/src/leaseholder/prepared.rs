@@ -76,7 +76,6 @@ use super::intent_holder::IntentHolder;
 use super::latch::{LatchGuard, LatchSet};
 use super::lock::{Patience, TakenLock};
 use super::lock_table::Requester;
-use super::propose::given_up;
 use super::ranges::{intents, propose_apart, resolution};
 use super::record::{RecordSpan, RecordStatus, TxnRecord};
 use super::slot::KeyHash;
@@ -453,15 +452,8 @@ impl Leaseholder {
         let (sender, outcome) = oneshot::channel();
         let task = decide(Arc::clone(self), Arc::clone(prepared), held, elsewhere, sender);
         self.store.env().runtime.spawn("commit over crews", Box::pin(task));
-        // As in `propose`: the locks stay until it is counted.
-        let decided =
-            if prepared.is_watched { Some(outcome.await) } else { self.with_grace(cancel, outcome).await };
-        match decided {
-            Some(outcome) => {
-                outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
-            }
-            None => Err(given_up()),
-        }
+        let outcome = self.unless_given_up(prepared.is_watched, cancel, outcome).await?;
+        outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
     }
 
     /// Whoever has had something prepared is through with it, or gone. `committed`: when the transaction has committed; zero: that is

@@ -48,9 +48,23 @@ impl Leaseholder {
         }
     }
 
+    /// Waits for what becomes of a commit, [`Leaseholder::with_grace`]. The locks of one that is canceled may go before it is
+    /// decided, and its gateway may have given up before: where it `is_watched`, nobody may rely on what was known until then.
+    pub(super) async fn unless_given_up<T>(
+        &self,
+        is_watched: bool,
+        cancel: &CancelToken,
+        outcome: impl Future<Output = T>,
+    ) -> Result<T, TxnError> {
+        let outcome = self.with_grace(cancel, outcome).await;
+        if is_watched && cancel.is_canceled() {
+            self.watched.unsettle();
+        }
+        outcome.ok_or_else(given_up)
+    }
+
     /// Replicates and applies `effects`, evaluated under `lease`, then releases `latch`. Whoever is canceled meanwhile does
-    /// not wait for ever: what is on its way then has an unknown outcome, and keeps its latches until that is known. Where
-    /// it is watched it is waited for all the same: whoever gets the transaction's locks behind it relies on the count.
+    /// not wait for ever: what is on its way then has an unknown outcome, and keeps its latches until that is known.
     pub async fn propose(
         self: &Arc<Leaseholder>,
         lease: Lease,
@@ -98,13 +112,8 @@ impl Leaseholder {
         let outcome = Box::pin(replicate(Arc::clone(&self.store), lease, effects, commit, is_split, told));
         let mut under_way = UnderWay { leaseholder: Arc::clone(self), latch, outcome: Some(outcome) };
         let proposed = under_way.outcome.as_mut().expect("just put there");
-        let outcome = if is_watched {
-            Some(proposed.await)
-        } else {
-            let proposed = until_certain(proposed, certainty.as_ref());
-            self.with_grace(cancel, proposed).await.ok_or_else(given_up)?
-        };
-        let Some(outcome) = outcome else {
+        let proposed = until_certain(proposed, certainty.as_ref());
+        let Some(outcome) = self.unless_given_up(is_watched, cancel, proposed).await? else {
             under_way.latch.iter().for_each(LatchGuard::tell);
             return Ok(Some(under_way));
         };
@@ -113,8 +122,8 @@ impl Leaseholder {
         if let Some(finished) = finished
             && is_watched
         {
-            // As above: it is counted when its latches go.
-            let _ = finished.await;
+            // It has committed, and is counted when its latches go.
+            let _ = Box::pin(self.unless_given_up(is_watched, cancel, finished)).await;
         }
         Ok(None)
     }

@@ -38,6 +38,9 @@ impl From<WatchRef> for Watch {
     }
 }
 
+/// Whose commits concern every gateway.
+const NOBODY: NodeId = NodeId::MAX;
+
 /// The counts of a tenure.
 pub struct Watched {
     span: Option<(Bytes, Bytes)>,
@@ -78,6 +81,13 @@ impl Watched {
         }
         self.counts.lock().entry(node).or_default().in_flight += 1;
         Some(InFlight { watched: Arc::clone(self), node })
+    }
+
+    /// A commit may be in flight that nobody waits for, and whose locks go: no gateway's watch is what it was, so that each asks for one
+    /// that is [`settled`](Watched::settled).
+    pub fn unsettle(self: &Arc<Watched>) {
+        self.counts.lock().entry(NOBODY).or_default().in_flight += 1;
+        drop(InFlight { watched: Arc::clone(self), node: NOBODY });
     }
 
     /// What concerns the gateway of `node`.

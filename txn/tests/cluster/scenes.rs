@@ -710,9 +710,9 @@ fn a_commit_that_nobody_can_decide_is_waited_for_until_it_is_canceled() {
     }
 }
 
-/// Who gets the lock of a commit that was canceled on its way, and is told that nothing has changed, may rely on that.
+/// Whoever cancels a commit on its way need not wait for it. Who gets its lock, and is told that nothing has changed, may rely on that.
 #[test]
-fn a_canceled_commit_into_a_watched_span_keeps_its_locks_until_it_is_decided() {
+fn a_canceled_commit_into_a_watched_span_is_told_to_who_gets_its_locks() {
     let mut waited = 0;
     for (seed, is_local) in (0..10).flat_map(|seed| [true, false].map(|is_local| (seed, is_local))) {
         for max_buffer_bytes in [1, DbConfig::default().max_buffer_bytes] {
@@ -736,14 +736,17 @@ fn a_canceled_commit_into_a_watched_span_keeps_its_locks_until_it_is_decided() {
                 };
                 link(true);
                 let commits = async {
+                    let begun = cluster.now_ms();
                     let outcome = txn.commit().await;
+                    let told = cluster.now_ms() - begun;
+                    assert!(told < 1_500, "seed {seed}, {is_local}, {max_buffer_bytes}: told after {told} ms");
                     drop(txn);
                     outcome
                 };
                 let cancels = async {
                     cluster.sleep_ms(10).await;
                     cancel.cancel();
-                    cluster.sleep_ms(700).await;
+                    cluster.sleep_ms(if seed % 2 == 0 { 700 } else { 3_000 }).await;
                     link(false);
                 };
                 let waits = async {

@@ -28,6 +28,8 @@ pub enum Fate {
     Doubled,
     /// It is carried out later, and nobody waits for it.
     Late,
+    /// It stays on its way until [`Line::deliver`], and is never answered.
+    Held,
     /// Its answer is lost; it is asked for again, and that is answered.
     AskedAgain,
     /// It is lost, and asked for again, as that.
@@ -46,6 +48,8 @@ pub struct Line {
     fates: Mutex<VecDeque<Fate>>,
     /// What becomes of all others, while set.
     always: Mutex<Option<Fate>>,
+    /// Requests that are on their way.
+    held: Mutex<Vec<(NodeId, Bytes)>>,
     /// Calls that were carried out.
     served: Arc<AtomicU64>,
 }
@@ -58,6 +62,7 @@ impl Line {
             bad: AtomicU64::new(0),
             fates: Mutex::default(),
             always: Mutex::default(),
+            held: Mutex::default(),
             served: Arc::default(),
         })
     }
@@ -82,6 +87,13 @@ impl Line {
 
     pub fn set_always(&self, fate: Option<Fate>) {
         *self.always.lock().unwrap() = fate;
+    }
+
+    /// What was held arrives.
+    pub fn deliver(&self) {
+        for (node, request) in std::mem::take(&mut *self.held.lock().unwrap()) {
+            drop(self.carry_out(node, request, Duration::ZERO));
+        }
     }
 
     pub fn served(&self) -> u64 {
@@ -154,6 +166,10 @@ impl Remote for Line {
                 Fate::Late => {
                     drop(self.carry_out(node, request, self.some_time()));
                     return Err(unknown());
+                }
+                Fate::Held => {
+                    self.held.lock().unwrap().push((node, request));
+                    return std::future::pending().await;
                 }
                 Fate::AskedAgain | Fate::FoundLost => {
                     if fate == Fate::AskedAgain {

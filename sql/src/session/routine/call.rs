@@ -412,7 +412,7 @@ impl Session {
             self.routines.notices.clear();
             self.undo_routines();
             if error.fields().stale {
-                Box::pin(self.node.catch_up()).await?;
+                Box::pin(self.node.catch_up(&self.cancel)).await?;
             }
             Box::pin(self.fetch_wanted(tries)).await?;
             if first {

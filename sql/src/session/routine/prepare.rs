@@ -189,7 +189,7 @@ impl Session {
         let mut made = with_stack(|| self.make_ready(frame, fragment));
         if made.is_err() {
             // What is not there may have been made by another node just now.
-            Box::pin(self.node.catch_up()).await?;
+            Box::pin(self.node.catch_up(&self.cancel)).await?;
             if self.derived().version != version {
                 made = with_stack(|| self.make_ready(frame, fragment));
             }
