@@ -248,6 +248,25 @@ fn a_plan_that_is_kept_notices_that_its_table_has_grown() {
     });
 }
 
+#[test]
+fn so_does_the_plan_of_a_statement_in_a_routine() {
+    with_client(|mut client| async move {
+        client.sql("CREATE TABLE notes (id int PRIMARY KEY, rank int UNIQUE, note text)").await;
+        client.sql("INSERT INTO notes VALUES (1, -1, 'first'), (2, -2, 'second'); ANALYZE notes").await;
+        // Rows come in the order of the index that is read.
+        let body = "BEGIN RETURN ARRAY(SELECT note FROM notes WHERE rank IN (-1, -2)); END";
+        client.sql(&format!("CREATE FUNCTION two() RETURNS text[] LANGUAGE plpgsql AS $${body}$$")).await;
+        assert_eq!(client.sql("SELECT two()").await, ["{first,second}"]);
+        for first in (3..2000).step_by(20) {
+            let rows = format!("SELECT i, -i, repeat('x', 400) FROM generate_series({first}, {first} + 19) i");
+            client.sql(&format!("INSERT INTO notes {rows}")).await;
+        }
+        client.sql("SELECT pg_sleep(2)").await;
+        assert_eq!(client.sql("SELECT two()").await, ["{second,first}"]);
+        client.0.close().await;
+    });
+}
+
 /// Values of a type as SQL, extremes among them.
 fn literal(rng: &Seeded, ty: &str) -> String {
     let small = rng.below(12) as i64 - 3;

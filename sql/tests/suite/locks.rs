@@ -583,3 +583,18 @@ fn a_schema_change_that_arrives_after_it_was_given_up_is_seen_where_it_came_from
     }
     assert!(arrived.load(Ordering::SeqCst));
 }
+
+#[test]
+fn a_statement_of_execute_keeps_its_parameters_where_another_node_has_changed_its_table() {
+    with_nodes(1, |world, [near, far]| async move {
+        let (mut caller, mut changer) = (session(&far, 1), session(&near, 1));
+        sql(&mut caller, "CREATE TABLE t (a bigint PRIMARY KEY); INSERT INTO t VALUES (1)").await;
+        let body = "DECLARE n bigint; BEGIN PERFORM pg_sleep(1); EXECUTE 'SELECT a + length($1) FROM t' INTO n USING 'abc'::text; RETURN n; END";
+        sql(&mut caller, &format!("CREATE FUNCTION f() RETURNS bigint LANGUAGE plpgsql AS $${body}$$")).await;
+        let changes = async {
+            Tasks(Arc::clone(&world.executor)).sleep(Duration::from_millis(500)).await;
+            sql(&mut changer, "ALTER TABLE t ADD b int").await;
+        };
+        assert_eq!(futures_util::join!(sql(&mut caller, "SELECT f()"), changes).0, [[4]]);
+    });
+}

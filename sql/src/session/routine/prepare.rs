@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_txn::Savepoint;
+use parking_lot::Mutex;
 
 use super::frame::{Frame, Shape};
 use super::{Key, Routine, Routines};
@@ -28,8 +29,10 @@ use crate::{Result, SqlError};
 pub struct Ready {
     /// The program, where it is an expression that needs no plan.
     pub program: Option<Program>,
-    /// Else the statement and its plan.
-    pub statement: Option<(Statement, Arc<Compiled>)>,
+    /// Else the statement and its newest plan.
+    pub statement: Option<(Statement, Mutex<Arc<Compiled>>)>,
+    /// Of a statement of EXECUTE: the types of its parameters. Others have the variables for that.
+    pub given: Option<Vec<Option<Type>>>,
     /// Records that it uses, with the types that they had.
     pub records: Vec<(usize, Option<Shape>)>,
     /// What it was made in: search path, role, settings that the planner reads.
@@ -241,38 +244,43 @@ impl Session {
             if let Some(value) = binder.value(expr, to)? {
                 self.check_rights(&binder.needs)?;
                 let program = Some(Program::compile(&value)?);
-                return Ok(Ready { program, statement: None, records, environment });
+                return Ok(Ready { program, statement: None, given: None, records, environment });
             }
         }
-        let planned = plan::plan(&statement, &view, &variables.types, &settings)?;
-        let compiled = Arc::new(Compiled::new(planned, view.catalog.version)?);
-        Ok(Ready { program: None, statement: Some((statement, compiled)), records, environment })
+        let compiled = Mutex::new(self.plan_inside(&statement, Some(variables), &[])?);
+        Ok(Ready { program: None, statement: Some((statement, compiled)), given: None, records, environment })
     }
 
     /// A statement of EXECUTE, whose parameters have these types.
     pub(super) fn prepare_dynamic(&mut self, statement: Statement, types: &[Option<Type>]) -> Result<Ready> {
-        let (view, settings) = (self.catalog_view(), self.plan_settings());
-        let compiled = with_stack(|| {
-            let planned = plan::plan(&statement, &view, types, &settings)?;
-            Compiled::new(planned, view.catalog.version)
-        });
-        let compiled = Arc::new(compiled?);
-        let (records, environment) = (Vec::new(), self.derived().environment.clone());
-        Ok(Ready { program: None, statement: Some((statement, compiled)), records, environment })
+        let compiled = Mutex::new(self.plan_inside(&statement, None, types)?);
+        let (given, environment) = (Some(types.to_vec()), self.derived().environment.clone());
+        Ok(Ready { program: None, statement: Some((statement, compiled)), given, records: Vec::new(), environment })
     }
 
-    /// Plans a statement anew, as its tables have changed.
-    pub(super) fn plan_again(
+    /// Plans a statement anew, as its tables have changed or grown.
+    pub(super) fn plan_again(&mut self, frame: &Frame, scope: usize, ready: &Ready) -> Result<Arc<Compiled>> {
+        let (statement, newest) = ready.statement.as_ref().expect("it is no program");
+        let compiled = match &ready.given {
+            Some(types) => self.plan_inside(statement, None, types)?,
+            None => self.plan_inside(statement, Some(Arc::new(self.variables(frame, scope))), &[])?,
+        };
+        *newest.lock() = compiled.clone();
+        Ok(compiled)
+    }
+
+    /// Plans a statement whose parameters are `variables`, or else of the types `given`.
+    fn plan_inside(
         &mut self,
-        frame: &Frame,
-        scope: usize,
         statement: &Statement,
+        variables: Option<Arc<Variables>>,
+        given: &[Option<Type>],
     ) -> Result<Arc<Compiled>> {
-        let variables = Arc::new(self.variables(frame, scope));
+        let types = variables.as_ref().map_or(given, |variables| &variables.types[..]);
         let view = self.catalog_view();
-        let settings = PlanSettings { variables: Some(variables.clone()), ..self.plan_settings() };
+        let settings = PlanSettings { variables: variables.clone(), ..self.plan_settings() };
         with_stack(|| {
-            let planned = plan::plan(statement, &view, &variables.types, &settings)?;
+            let planned = plan::plan(statement, &view, types, &settings)?;
             Ok(Arc::new(Compiled::new(planned, view.catalog.version)?))
         })
     }

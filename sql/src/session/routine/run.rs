@@ -631,6 +631,7 @@ impl Session {
     async fn call_inside(&mut self, frame: &mut Frame, statement: usize) -> Result<()> {
         let ready = self.prepare_fragment(frame, statement).await?;
         let (_, compiled) = ready.statement.as_ref().expect("it is a statement");
+        let compiled = compiled.lock().clone();
         let Planned::Utility(utility) = &compiled.planned else { unreachable!("CALL is one") };
         let Utility::Call { called, args, .. } = &**utility else { unreachable!("CALL is one") };
         let values = self.procedure_arguments(&mut frame.eval, args).await?;
@@ -795,7 +796,7 @@ async fn with_room<F: Future>(mut future: Pin<Box<F>>) -> F::Output {
 /// Whether a fragment changes rows or returns some, so that FOUND tells of it.
 fn is_query(frame: &Frame, fragment: usize) -> bool {
     let ready = frame.ready(fragment).and_then(|ready| ready.statement.as_ref());
-    ready.is_some_and(|(_, compiled)| matches!(compiled.planned, Planned::Query(_)))
+    ready.is_some_and(|(_, compiled)| matches!(compiled.lock().planned, Planned::Query(_)))
 }
 
 /// An error of a statement says so, unless it points into its text.

@@ -52,7 +52,10 @@ impl Session {
         is_cursor: bool,
     ) -> Result<(Rows, u64)> {
         let (statement, compiled) = ready.statement.as_ref().expect("it is no program");
-        let mut compiled = compiled.clone();
+        let mut compiled = compiled.lock().clone();
+        if !self.is_of_size(&compiled) {
+            compiled = self.plan_again(frame, scope, ready)?;
+        }
         if let Some(query) = compiled.planned.query() {
             self.check_rights(&query.needs)?;
         }
@@ -68,7 +71,7 @@ impl Session {
             if self.lock_tables(executable, compiled.version, true).await? {
                 break;
             }
-            compiled = self.plan_again(frame, scope, statement)?;
+            compiled = self.plan_again(frame, scope, ready)?;
             let planned = compiled.planned.query();
             planned.map_or(Ok(()), |query| self.check_rights(&query.needs))?;
         }
