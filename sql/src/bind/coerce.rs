@@ -411,6 +411,13 @@ impl Binder<'_> {
         }
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|b| b.args.to_vec()).collect();
         match choose(&signatures, given, self.casts()) {
+            // Other strings are compared with a name as texts: as names they would be cut.
+            Ok(Some(i))
+                if candidates[i].args == [TypeKind::Name; 2]
+                    && given.iter().any(|kind| matches!(*kind, TypeKind::Varchar | TypeKind::Bpchar)) =>
+            {
+                self.find_operator(schema, symbol, &[TypeKind::Text; 2], position)
+            }
             Ok(Some(i)) => Ok(candidates[i]),
             Ok(None) if self.defined_operator(schema, symbol, given, position)?.is_some() => {
                 Err(at(SqlError::unsupported(format_args!("the user's operator {symbol} here")), position))

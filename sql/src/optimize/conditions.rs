@@ -303,10 +303,11 @@ fn comparable(value: &Scalar, to: TypeKind) -> Option<Scalar> {
         // Compared as char(n), blanks at the end of other strings do not count, but their keys have them.
         || same(&strings) && from != Bpchar
         || is_oid(from) && is_oid(to)
-        || is_integer(to) && (is_integer(from) || matches!(from, TypeKind::Float8 | TypeKind::Numeric))
+        || is_integer(to) && (is_integer(from) || matches!(from, TypeKind::Float4 | TypeKind::Float8 | TypeKind::Numeric))
         || matches!(
             (to, from),
             (TypeKind::Float4, TypeKind::Float8)
+                | (TypeKind::Float8, TypeKind::Float4)
                 | (TypeKind::Date, TypeKind::Timestamp | TypeKind::TimestampTz)
                 | (TypeKind::Timestamp, TypeKind::TimestampTz)
         );
@@ -419,7 +420,7 @@ impl KeyCondition {
 /// Whether at most one value of a column is equal to one of another type. Large integers are rounded when they are
 /// compared with floats.
 pub fn is_distinct(column: TypeKind, value: TypeKind) -> bool {
-    (column, value) != (TypeKind::Int8, TypeKind::Float8) && !is_zoned(column, value)
+    !matches!((column, value), (TypeKind::Int8, TypeKind::Float4 | TypeKind::Float8)) && !is_zoned(column, value)
 }
 
 /// Whether local times are compared with moments: which are equal is found out by the filter.

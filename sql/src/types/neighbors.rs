@@ -41,6 +41,7 @@ pub fn is_own(value: &Datum, kind: TypeKind) -> bool {
         Datum::Float8(_) | Datum::Numeric(_) => {
             !matches!(kind.repr(), Repr::Int2 | Repr::Int4 | Repr::Int8 | Repr::Float4)
         }
+        Datum::Float4(_) => kind.repr() == Repr::Float4,
         Datum::Timestamp(_) => kind.repr() != Repr::Date,
         _ => true,
     }
@@ -51,6 +52,9 @@ pub fn is_own(value: &Datum, kind: TypeKind) -> bool {
 pub fn neighbors(value: &Datum, kind: TypeKind) -> Neighbors {
     if is_own(value, kind) {
         return Neighbors { floor: Some(value.clone()), ceil: Some(value.clone()) };
+    }
+    if let Datum::Float4(value) = value {
+        return neighbors(&Datum::Float8((*value).into()), kind);
     }
     if kind.repr() == Repr::Float4 {
         return among_float4(value);

@@ -47,6 +47,12 @@ const CONDITIONS: &[&str] = &[
     "amount = 77",
     "amount = 7.70",
     "ratio = 77",
+    "ratio = 77::real",
+    "ratio = ANY (ARRAY[7, 77]::real[])",
+    "id = 77::real",
+    "id < 50.5::real",
+    "label = 'name 77'::name",
+    "label = current_user",
     "id IN (1, 5, 9, 5, NULL)",
     "id IN (1, 5.5, 9)",
     "id = ANY (ARRAY[3, 1, 2])",
@@ -91,14 +97,16 @@ const CONDITIONS: &[&str] = &[
 /// Tables of a few thousand rows.
 const TABLES: &[&str] = &[
     "CREATE TABLE t (id int PRIMARY KEY, big bigint NOT NULL, kind int NOT NULL, amount numeric(10, 2), ratio float8, name text,
-       code char(5), missing int, at timestamptz NOT NULL, day date, is_odd bool, is_rare bool)",
+       code char(5), missing int, at timestamptz NOT NULL, day date, is_odd bool, is_rare bool, label varchar)",
     "INSERT INTO t SELECT i, i * 10, i % 10, i / 10.0, i, 'name ' || i, 'c' || i, CASE WHEN i % 400 <> 0 THEN i % 1000 END,
-       timestamptz '2024-01-01' + i * interval '1 minute', date '2024-01-01' + i / 10, i % 2 = 1, i % 500 = 0 FROM generate_series(1, 2000) i",
+       timestamptz '2024-01-01' + i * interval '1 minute', date '2024-01-01' + i / 10, i % 2 = 1, i % 500 = 0, 'name ' || i
+       FROM generate_series(1, 2000) i",
     "CREATE INDEX t_big ON t (big)",
     "CREATE INDEX t_kind ON t (kind, big)",
     "CREATE INDEX t_amount ON t (amount)",
     "CREATE INDEX t_ratio ON t (ratio DESC)",
     "CREATE INDEX t_name ON t (name)",
+    "CREATE INDEX t_label ON t (label)",
     "CREATE INDEX t_code ON t (code)",
     "CREATE INDEX t_missing ON t (missing)",
     "CREATE INDEX t_at ON t (at)",
@@ -263,6 +271,16 @@ fn so_does_the_plan_of_a_statement_in_a_routine() {
         }
         client.sql("SELECT pg_sleep(2)").await;
         assert_eq!(client.sql("SELECT two()").await, ["{second,first}"]);
+        client.0.close().await;
+    });
+}
+
+#[test]
+fn a_string_that_is_compared_with_a_name_is_not_cut() {
+    with_client(|mut client| async move {
+        let (long, name) = ("repeat('x', 70)", "repeat('x', 63)::name");
+        let compared = format!("SELECT {long}::varchar = {name}, {name} < {long}::char(70)");
+        assert_eq!(client.sql(&compared).await, ["f|t"]);
         client.0.close().await;
     });
 }
