@@ -3,7 +3,7 @@
 //! A cached plan was made without knowing them. Which index is the best, or whether any is, may depend on them: on how
 //! common a value is, how wide a range, what a pattern begins with. So a plan with parameters is tried: its first
 //! executions are planned for their values as well, and only when each of these plans turned out to be the
-//! cached one that is used from then on without looking. Else every execution is planned for its values. (PostgreSQL
+//! cached one, and costs little, that is used from then on without looking. Else every execution is planned for its values. (PostgreSQL
 //! compares estimated costs after five executions. Here a plan made for certain values differs in its choices only, and is
 //! right for all values, so that plans can be compared themselves.)
 
@@ -21,6 +21,9 @@ use crate::types::Datum;
 
 /// Executions that are planned for their values before the cached plan is trusted.
 const TRIALS: u32 = 5;
+
+/// A plan that costs more takes milliseconds: planning is nothing beside that, and the next values may be rare ones.
+const COSTLY: f64 = 1_000.0;
 
 /// How a plan made without the values of its parameters compares with those made for them.
 #[derive(Debug, Default)]
@@ -129,7 +132,7 @@ impl Session {
             return compiled.clone();
         }
         let same = lines(&plan.root) == lines(&made.root);
-        compiled.trials.note(same);
+        compiled.trials.note(same && made.root.cost < COSTLY);
         if same {
             return compiled.clone();
         }

@@ -454,3 +454,20 @@ fn parameters_are_values() {
         client.0.close().await;
     });
 }
+
+#[test]
+fn a_costly_plan_is_made_for_its_values_each_time() {
+    with_client(|mut client| async move {
+        for sql in TABLES {
+            client.sql(sql).await;
+        }
+        client.sql("PREPARE cheap AS SELECT count(*) FROM t WHERE big = $1").await;
+        client.sql("PREPARE costly AS SELECT count(*) FROM t a, t b WHERE a.big + $1 < 0 AND a.ratio < b.ratio + 1").await;
+        for _ in 0..7 {
+            client.sql("EXECUTE cheap (10); EXECUTE costly (10)").await;
+        }
+        let runs = "SELECT name, generic_plans, custom_plans FROM pg_prepared_statements ORDER BY name";
+        assert_eq!(client.sql(runs).await, ["cheap|2|5", "costly|0|7"]);
+        client.0.close().await;
+    });
+}
