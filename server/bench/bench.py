@@ -9,15 +9,17 @@ max_wal_size 4 GB. A failed transaction, or balances that do not agree, fail the
 Writes DIR/results.json and DIR/results.md; with --nodes 3 the cluster beside PostgreSQL with standbys, and
 replicated.json and replicated.md instead. With --smoke it is a short test that all of this runs.
 
-Everything that has a bound, in about 20 minutes on 2 cores:
+Each scale has 18 rows of pgbench, 5 of them with a bound, and there are 6 other rows that go by the clock; such a row takes
+twice --runs times --seconds. Everything that has a bound:
 
-    make bench BENCH='--bounded --seconds 5 --scales 1,20'
+    make bench BENCH='--bounded --seconds 3 --scales 20'
 """
 
 import argparse
 import json
 import os
 import pathlib
+import re
 import statistics
 import tempfile
 import time
@@ -27,19 +29,26 @@ import bulk
 import oltp
 import replicated
 import scans
-from peers import Cairn, Postgres, check_balances, progress
+from peers import Cairn, Postgres, check_balances, progress, verdict
 
 SCRIPTS = {"select-only": "-S", "simple-update": "-N", "tpcb-like": "-b tpcb-like"}
 
-
-# Workload, protocol and clients for which there is a bound.
-BOUNDED = [
-    ("select-only", "prepared", 8),
-    ("tpcb-like", "simple", 8),
-    ("tpcb-like", "prepared", 8),
-    ("simple-update", "simple", 1),
-    ("simple-update", "prepared", 1),
-]
+# The least ratio that is wanted of a row, by how its name begins.
+BOUNDS = {
+    r"select-only, .*, prepared, 8 clients": 1.0,
+    r"tpcb-like, .*, 8 clients": 1.0,
+    r"simple-update, .*, 1 client": 0.9,
+    r"sysbench .*, read committed": 0.9,
+    r"INSERT into a child table": 0.8,
+    r"schema of \d+ tables made": 1 / 1.5,
+    r"PL/pgSQL loop": 1.0,
+    r"COPY of [\d,]+ rows,": 0.9,
+    r"CREATE INDEX": 0.7,
+    r"UPDATE|DELETE": 0.5,
+    r"pgbench -i": 0.5,
+    r"(count|sum|TPC-H Q\d|top 100) over": 0.6,
+    r"TLS": 0.9,
+}
 
 
 def main():
@@ -60,7 +69,7 @@ def main():
     parser.add_argument("--child-rows", type=int, default=20_000, help="that a dump has, each with a foreign key")
     parser.add_argument("--tables", type=int, default=300, help="of a schema that is made, emptied and dropped")
     parser.add_argument("--steps", type=int, default=1_000_000, help="of a loop in PL/pgSQL")
-    parser.add_argument("--bounded", action="store_true", help="only what there is a bound for: see BOUNDED")
+    parser.add_argument("--bounded", action="store_true", help="only what there is a bound for: see BOUNDS")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
     parser.add_argument("--scale", type=int, default=50, help="with three nodes")
     parser.add_argument("--smoke", action="store_true", help="seconds only, and nothing is written to --out")
@@ -117,13 +126,19 @@ def measure(args, peers, root):
         for script in args.scripts.split(","):
             for mode in args.modes.split(","):
                 for clients in map(int, args.clients.split(",")):
-                    if args.bounded and (script, mode, clients) not in BOUNDED:
-                        continue
-                    results["pgbench"].append(pgbench(args, peers, scale, script, mode, clients))
+                    name = f"{script}, scale {scale}, {mode}, {clients} client{'s' if clients > 1 else ''}"
+                    if wanted(name) or not args.bounded:
+                        results["pgbench"].append(pgbench(args, peers, name, script, mode, clients))
         for peer in peers:
             check_balances(peer)
     results["count"] = count(args, peers)
+    results["tls"] = encrypted(args, cairn)
     return results
+
+
+def wanted(name):
+    """The bound of a row, if it has one."""
+    return next((bound for begins, bound in BOUNDS.items() if re.match(begins, name)), None)
 
 
 def compared(name, values, less_is_better):
@@ -133,17 +148,29 @@ def compared(name, values, less_is_better):
     if less_is_better:
         ratio = 1 / ratio
     progress(f"{name}: {medians} ratio {ratio:.2f}")
-    return {"name": name, **medians, "ratio": round(ratio, 3)}
+    return {"name": name, **medians, "ratio": round(ratio, 3), "wanted": wanted(name)}
 
 
-def pgbench(args, peers, scale, script, mode, clients):
+def pgbench(args, peers, name, script, mode, clients):
     rates = {peer.name: [] for peer in peers}
     for _ in range(args.runs):
         for peer in peers:
             arguments = ["-M", mode, "-c", str(clients), "-j", str(min(clients, 2)), "-T", str(args.seconds)]
             rates[peer.name].append(peer.pgbench(*SCRIPTS[script].split(), *arguments))
-    name = f"{script}, scale {scale}, {mode}, {clients} client{'s' if clients > 1 else ''}"
     return compared(name, rates, less_is_better=False)
+
+
+def encrypted(args, cairn):
+    """Cairn with TLS beside itself without, at the last scale. What a tenth is has to show through the noise: runs are short, and
+    as many more."""
+    rates = {"disable": [], "require": []}
+    for run in range(args.runs * args.seconds):
+        for sslmode in sorted(rates, reverse=run % 2 == 1):
+            rates[sslmode].append(cairn.pgbench("-S", "-M", "prepared", "-c", "8", "-j", "2", "-T", "1", sslmode=sslmode))
+    plain, tls = (statistics.median(found) for found in rates.values())
+    name = "TLS, select-only, prepared, 8 clients"
+    progress(f"{name}: {rates} ratio {tls / plain:.2f}")
+    return {"name": name, "plain": plain, "tls": tls, "ratio": round(tls / plain, 3), "wanted": wanted(name)}
 
 
 def count(args, peers):
@@ -169,14 +196,21 @@ def report(args, results):
         f"`make bench` at {results['commit']}: {results['cores']} cores, {args.seconds} s a run, median of {args.runs}, interleaved{only}.",
         "Ratios above 1: Cairn is faster. pgbench and sysbench: transactions per second; everything else: seconds.",
         "",
-        "| what | PostgreSQL | Cairn | ratio |",
-        "|---|---:|---:|---:|",
+        "| what | PostgreSQL | Cairn | ratio | wanted |",
+        "|---|---:|---:|---:|---:|",
     ]
     kinds = ["pgbench", "sysbench", "applications", "bulk", "scans"]
     for row in [*(row for kind in kinds for row in results[kind]), results["count"]]:
         digits = 2 if row["postgres"] < 100 else 0
-        lines.append(f"| {row['name']} | {row['postgres']:,.{digits}f} | {row['cairn']:,.{digits}f} | {row['ratio']:.2f} |")
+        lines.append(f"| {row['name']} | {row['postgres']:,.{digits}f} | {row['cairn']:,.{digits}f} | {verdict(row)} |")
+    tls = results["tls"]
     lines += [
+        "",
+        f"Cairn beside itself, median of {args.runs * args.seconds} runs of 1 s, interleaved:",
+        "",
+        "| what | plain | encrypted | ratio | wanted |",
+        "|---|---:|---:|---:|---:|",
+        f"| {tls['name']} | {tls['plain']:,.0f} | {tls['tls']:,.0f} | {verdict(tls)} |",
         "",
         f"First row after the start of an empty node, psql's own start included: {results['first_row_seconds'] * 1000:.0f} ms.",
         f"Resident after it: {results['idle_mib']:.0f} MiB.",

@@ -11,7 +11,7 @@ import re
 import subprocess
 import sys
 
-from peers import progress
+from peers import at_once, progress
 
 CLIENTS = 8
 TABLES = 4
@@ -37,9 +37,8 @@ def sysbench(peer, test, rows, command, *options, isolation="read committed"):
 
 def measure(peers, rows, seconds, runs, compared):
     """Transactions per second of each test."""
-    for peer in peers:
-        sysbench(peer, "oltp_read_write", rows, "prepare")
-        peer.psql("VACUUM ANALYZE")
+    at_once(peers, lambda peer: sysbench(peer, "oltp_read_write", rows, "prepare"))
+    at_once(peers, lambda peer: peer.psql("VACUUM ANALYZE"))
     results = []
     for test, isolation in TESTS:
         rates = {peer.name: [] for peer in peers}

@@ -9,10 +9,30 @@ import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
+
+BEGUN = time.monotonic()
+
+# Cairn has certificates, and a client encrypts wherever it can.
+os.environ["PGSSLMODE"] = "disable"
 
 
 def progress(line):
-    print(line, file=sys.stderr, flush=True)
+    print(f"{time.monotonic() - BEGUN:4.0f} s  {line}", file=sys.stderr, flush=True)
+
+
+def verdict(row):
+    """The cells of a table for a ratio, and for what is wanted of it."""
+    ratio, wanted = row["ratio"], row["wanted"]
+    if wanted is None:
+        return f"{ratio:.2f} |"
+    return f"{ratio:.2f} | {wanted:.2f}{'' if ratio >= wanted else ', **missed**'}"
+
+
+def at_once(peers, work):
+    """Does with all peers what is not measured."""
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(work, peers))
 
 
 def free_port():
@@ -56,10 +76,10 @@ class Peer:
         self.psql_with("-f", str(path))
         return time.monotonic() - begin
 
-    def pgbench(self, *arguments):
+    def pgbench(self, *arguments, sslmode="disable"):
         """Transactions per second; none may fail."""
         command = ["pgbench", "-n", *arguments, *self.connection()]
-        done = subprocess.run(command, capture_output=True, text=True)
+        done = subprocess.run(command, capture_output=True, text=True, env=os.environ | {"PGSSLMODE": sslmode})
         failed = re.search(r"failed transactions: (\d+)", done.stdout)
         rate = re.search(r"tps = ([\d.]+)", done.stdout)
         if done.returncode != 0 or not rate or not failed or failed[1] != "0":
@@ -125,8 +145,11 @@ class Cairn(Peer):
         self.first_row = None
 
     def start(self):
+        certs = ["--certs-dir", str(self.store.with_name("certs"))]
+        for made in (["create-ca"], ["create-node", "127.0.0.1"]):
+            subprocess.run([self.binary, "cert", *made, *certs], check=True, capture_output=True)
         command = [self.binary, "start", "--store", str(self.store), "--http-addr", "none"]
-        command += ["--rpc-addr", "127.0.0.1:0"]
+        command += ["--rpc-addr", "127.0.0.1:0", *certs]
         command += ["--sql-addr", f"127.0.0.1:{self.port}", "--cache-size", f"{quarter_of_memory_mib()}MiB"]
         begin = time.monotonic()
         self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)

@@ -14,13 +14,13 @@ import subprocess
 import sys
 import time
 
-from peers import Cairn, Peer, Postgres, check_balances, free_port, progress, quarter_of_memory_mib
+from peers import Cairn, Peer, Postgres, check_balances, free_port, progress, quarter_of_memory_mib, verdict
 
 NODES = 3
 
 # Script, clients, whether they are spread over Cairn's nodes, and the ratio wanted.
 WORK = [
-    ("tpcb-like", 8, False, 1.0),
+    ("tpcb-like", 8, False, 1.1),
     ("tpcb-like", 8, True, 0.7),
     ("simple-update", 1, False, 1 / 0.9),
 ]
@@ -175,7 +175,7 @@ def measure(args, root):
     try:
         for peer in peers:
             peer.start()
-        results["idle"] = {peer.name: idle(peer, 2 if args.smoke else 20) for peer in peers}
+        results["idle"] = idle(peers, 2 * args.seconds)
         for peer in peers:
             begin = time.monotonic()
             init = ["pgbench", "-i", "-q", "-s", str(args.scale), *peer.endpoints(False)[0].connection()]
@@ -196,14 +196,14 @@ def commit():
     return subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True).stdout.strip()
 
 
-def idle(peer, seconds):
-    """Share of a core that all nodes together take while nobody asks anything."""
-    before = [cpu_seconds(pid) for pid in peer.processes()]
+def idle(peers, seconds):
+    """Share of a core that all nodes of each peer together take while nobody asks anything."""
+    pids = {peer.name: peer.processes() for peer in peers}
+    before = {name: sum(map(cpu_seconds, own)) for name, own in pids.items()}
     time.sleep(seconds)
-    after = [cpu_seconds(pid) for pid in peer.processes()]
-    share = (sum(after) - sum(before)) / seconds
-    progress(f"{peer.name}: {share:.1%} of a core while idle")
-    return share
+    shares = {name: (sum(map(cpu_seconds, own)) - before[name]) / seconds for name, own in pids.items()}
+    progress(f"of a core while idle: {shares}")
+    return shares
 
 
 def pgbench(args, peers, script, mode, clients, spread, wanted):
@@ -262,7 +262,7 @@ def report(results):
     ]
     for row in results["pgbench"]:
         cpu = [" / ".join(f"{part:,.0f}" for part in row[f"{name}_cpu"]) for name in ("postgres", "cairn")]
-        rates = f"{row['postgres']:,.0f} | {row['cairn']:,.0f} | {row['ratio']:.2f} | {row['wanted']:.2f}"
+        rates = f"{row['postgres']:,.0f} | {row['cairn']:,.0f} | {verdict(row)}"
         lines.append(f"| {row['name']} | {rates} | {cpu[0]} | {cpu[1]} |")
     shares = ", ".join(f"{name} {share:.1%}" for name, share in results["idle"].items())
     lines += ["", f"Idle, all three servers together, of one core: {shares}.", ""]

@@ -3,6 +3,8 @@
 import random
 from datetime import date, timedelta
 
+from peers import at_once
+
 SCHEMA = """
 CREATE TABLE customer (c_custkey int PRIMARY KEY, c_mktsegment char(10) NOT NULL);
 CREATE TABLE orders (o_orderkey int PRIMARY KEY, o_custkey int NOT NULL, o_orderdate date NOT NULL, o_shippriority int NOT NULL);
@@ -65,11 +67,8 @@ def write(root, lines):
 def measure(peers, root, lines, runs, compared):
     """Seconds of each query, warm, after both have given the same answer."""
     paths = write(root, lines)
-    for peer in peers:
-        peer.psql(SCHEMA)
-        for table, path in paths.items():
-            peer.psql(f"\\copy {table} from '{path}'")
-        peer.psql("ANALYZE")
+    loads = [f"\\copy {table} from '{path}'" for table, path in paths.items()]
+    at_once(peers, lambda peer: peer.psql(SCHEMA, *loads, "ANALYZE"))
     results = []
     for name, query in QUERIES.items():
         answers = {peer.psql(query) for peer in peers}

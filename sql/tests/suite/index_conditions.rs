@@ -266,7 +266,8 @@ fn so_does_the_plan_of_a_statement_in_a_routine() {
         client.sql(&format!("CREATE FUNCTION two() RETURNS text[] LANGUAGE plpgsql AS $${body}$$")).await;
         assert_eq!(client.sql("SELECT two()").await, ["{first,second}"]);
         for first in (3..2000).step_by(20) {
-            let rows = format!("SELECT i, -i, repeat('x', 400) FROM generate_series({first}, {first} + 19) i");
+            let rows =
+                format!("SELECT i, -i, repeat('x', 400) FROM generate_series({first}, {first} + 19) i");
             client.sql(&format!("INSERT INTO notes {rows}")).await;
         }
         client.sql("SELECT pg_sleep(2)").await;

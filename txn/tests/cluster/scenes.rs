@@ -739,7 +739,10 @@ fn a_canceled_commit_into_a_watched_span_is_told_to_who_gets_its_locks() {
                     let begun = cluster.now_ms();
                     let outcome = txn.commit().await;
                     let told = cluster.now_ms() - begun;
-                    assert!(told < 1_500, "seed {seed}, {is_local}, {max_buffer_bytes}: told after {told} ms");
+                    assert!(
+                        told < 1_500,
+                        "seed {seed}, {is_local}, {max_buffer_bytes}: told after {told} ms"
+                    );
                     drop(txn);
                     outcome
                 };

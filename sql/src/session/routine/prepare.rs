@@ -255,7 +255,13 @@ impl Session {
     pub(super) fn prepare_dynamic(&mut self, statement: Statement, types: &[Option<Type>]) -> Result<Ready> {
         let compiled = Mutex::new(self.plan_inside(&statement, None, types)?);
         let (given, environment) = (Some(types.to_vec()), self.derived().environment.clone());
-        Ok(Ready { program: None, statement: Some((statement, compiled)), given, records: Vec::new(), environment })
+        Ok(Ready {
+            program: None,
+            statement: Some((statement, compiled)),
+            given,
+            records: Vec::new(),
+            environment,
+        })
     }
 
     /// Plans a statement anew, as its tables have changed or grown.
