@@ -20,6 +20,7 @@
 //! - Whoever leads a range gives way to the captain's leader, as soon as that has all that is committed. If it cannot
 //!   reach that one for a while, anybody else will do, who may.
 //! - Whoever leads the captain, and has no vote in another one, lets somebody lead it who has votes in all.
+//! - Whoever leads the captain, and cannot take its lease for a while as it lacks replicas, of whatever crew, lets another one try.
 //! - Who gives the captain away gives the others with it.
 //!
 //! **There is one crew, and the first range is its captain**, until somebody splits a range *apart*
@@ -61,7 +62,7 @@ pub(crate) struct Crew {
     members: BTreeSet<RangeId>,
     /// Those of them that are led here.
     pub(crate) led: BTreeSet<RangeId>,
-    /// Monotonic time from which on some were led here, and not the captain.
+    /// Monotonic time from which on some were led here, and not the captain; or that one, and not all keys were here.
     apart_since: Option<u64>,
 }
 
@@ -205,6 +206,11 @@ impl Core {
         let (captain, leads_all) = (crew.captain, crew.led.len() == crew.members.len());
         let leader = self.leader_of(captain);
         if leader == Some(inner.identity.store) {
+            let has_lease = self.replicas.get(&captain).is_some_and(|first| first.lease().is_some());
+            if !has_lease && !inner.ranges().are_whole() {
+                self.give_captain_to_any(inner, at, terms, now);
+                return false;
+            }
             self.crews[at].apart_since = None;
             if !leads_all {
                 self.give_captain_to_who_may_lead_all(inner, captain, terms, now);
@@ -238,6 +244,23 @@ impl Core {
             }
         }
         false
+    }
+
+    /// Leading a captain without replicas of all keys: those of another crew may take long to come.
+    fn give_captain_to_any(&mut self, inner: &Inner, at: usize, terms: &Terms, now: Now) {
+        let captain = self.crews[at].captain;
+        if now.nanos < *self.crews[at].apart_since.get_or_insert(now.nanos) + ESTRANGED_NANOS {
+            return;
+        }
+        let first = self.touch(captain).expect("it is led here");
+        let mut to: Vec<NodeId> = first.peers().filter(|store| is_there(terms, *store, now)).collect();
+        // Not always the same one.
+        let turn = inner.env.rng.next_u64() as usize % to.len().max(1);
+        to.rotate_left(turn);
+        if to.into_iter().any(|store| first.cede(store, now).is_ok()) {
+            self.crews[at].apart_since = None;
+            self.leadership_changed(inner, captain);
+        }
     }
 
     /// The ranges of a crew that are led here, beside the captain.

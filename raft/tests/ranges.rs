@@ -351,6 +351,28 @@ fn each_crew_moves_by_itself() {
     }
 }
 
+/// Nobody takes a lease without replicas of all keys: who lacks those of one crew does not keep another one from being served.
+#[test]
+fn a_store_that_lacks_a_crew_gives_way_in_the_others() {
+    for seed in 0..6 {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            assert!(world.split_apart(leader, &["k"]).await, "seed {seed}");
+            world.sleep(300).await;
+            let store = world.store(leader).expect("it runs");
+            let (right, lacks) = (store.ranges().find(b"l").expect("it is here").range, (leader + 1) % 3);
+            let voters = [world.ids[leader], world.ids[(leader + 2) % 3]];
+            store.change_voters(right, &voters).await.expect("it leads");
+            store.remove_replica(right, world.ids[lacks]).await.expect("it leads");
+            world.sleep(500).await;
+            assert_eq!(ranges(&world, lacks).len(), 1, "seed {seed}");
+            store.cede(FIRST_RANGE, world.ids[lacks]).await.expect("it leads");
+            assert_ne!(world.server_of("a", 1_000).await, lacks, "seed {seed}");
+        });
+    }
+}
+
 /// Whatever a crash leaves of a split apart: all is there, and each key is served by one store.
 #[test]
 fn a_crash_at_each_step_of_a_split_apart_loses_nothing() {
