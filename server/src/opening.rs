@@ -133,6 +133,7 @@ impl Opening {
         if !refused.is_empty() {
             return Err(Error::new(format!("the store in {} cannot be used: {refused}", path.display())));
         }
+        replication::until_keys_are_known(&place, db.store()).await;
         place.clients.belongs_to(me.node);
         if let Some(keyring) = place.links.0.clone() {
             sql.on_reload(Box::new(move || keyring.reload()));

@@ -135,9 +135,9 @@ async fn decommission(links: &Links, host: &str, leaving: &[u64]) -> Result<()> 
     loop {
         let answer = admin::status_of_all(links, &hosts[0]).await;
         let nodes = match answer {
-            Ok(nodes) if nodes.iter().any(|node| node.has_lease) => nodes,
+            Ok(nodes) if status::are_all_told(&nodes) => nodes,
             _ if silent == PATIENCE => {
-                return Err(Error::new("no node has the lease, or none that is known here answers"));
+                return Err(Error::new("a lease is nobody's, or no node that is known here answers"));
             }
             _ => {
                 silent += 1;
@@ -171,8 +171,9 @@ async fn decommission(links: &Links, host: &str, leaving: &[u64]) -> Result<()> 
 
 /// How far a node is that leaves, and whether that is all the way.
 fn departure(leaving: &NodeStatus, nodes: &[NodeStatus]) -> (bool, String) {
-    let replicas = nodes.iter().find(|node| node.has_lease).map_or(&[][..], |node| &node.replicas);
-    let Some(replica) = replicas.iter().find(|replica| replica.node == leaving.peer.node) else {
+    let own = status::replicas_on(leaving.peer.node, nodes);
+    // Where it is furthest from gone.
+    let Some(replica) = own.into_iter().max_by_key(|replica| replica.role != status::LEARNER) else {
         return match leaving.is_live {
             true => (false, "no replica any more; it ends".into()),
             false => (true, "decommissioned".into()),
@@ -180,7 +181,8 @@ fn departure(leaving: &NodeStatus, nodes: &[NodeStatus]) -> (bool, String) {
     };
     let lease = if leaving.has_lease { ", with the lease" } else { "" };
     let stays = |node: u64| nodes.iter().any(|status| status.peer.node == node && !status.peer.is_leaving);
-    let next = replicas.iter().find(|other| other.role == status::LEARNER && stays(other.node));
+    let mut others = nodes.iter().flat_map(|node| &node.replicas).filter(|other| other.captain == replica.captain);
+    let next = others.find(|other| other.role == status::LEARNER && stays(other.node));
     let waits = match next {
         Some(next) if replica.role == status::VOTER && next.needs_snapshot => {
             format!("; node {} is being filled", next.node)

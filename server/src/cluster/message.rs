@@ -135,7 +135,7 @@ pub struct NodeStatus {
     /// It has a lease.
     #[prost(bool, tag = "7")]
     pub has_lease: bool,
-    /// The replicas of what it leads.
+    /// The replicas of what it leads, crew by crew.
     #[prost(message, repeated, tag = "8")]
     pub replicas: Vec<ReplicaStatus>,
     /// How long it runs.
@@ -156,6 +156,9 @@ pub struct NodeStatus {
     /// How much there is to do under each: entries a second.
     #[prost(uint64, repeated, tag = "14")]
     pub loads: Vec<u64>,
+    /// How many leases there are in the cluster, as far as its replicas say.
+    #[prost(uint64, tag = "15")]
+    pub crews: u64,
 }
 
 /// How a replica is, as its leader knows.
@@ -176,4 +179,7 @@ pub struct ReplicaStatus {
     /// It is filled by a snapshot.
     #[prost(bool, tag = "5")]
     pub needs_snapshot: bool,
+    /// The range whose lease stands for those that this is about.
+    #[prost(uint64, tag = "6")]
+    pub captain: u64,
 }

@@ -188,9 +188,9 @@ impl Place {
         self.tell_contacts();
     }
 
-    /// Clients are served.
+    /// Clients are served, unless the node has left meanwhile.
     pub fn serves(&self) {
-        if let Some(me) = self.stage().me() {
+        if let Stage::Member(me) = self.stage() {
             self.enter(Stage::Serving(me));
         }
     }

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::balance::{Crew, Loads, Move, next_move};
-use super::message::Peer;
+use super::message::{NodeStatus, Peer};
 use super::placement::{Absences, Nodes};
 use super::{Place, RANGE, registry};
 use crate::connection::registry::Phase;
@@ -37,6 +37,9 @@ const REST: Duration = Duration::from_secs(20);
 
 /// A node that does not answer within this time is taken to have nothing to do.
 const PATIENCE: Duration = Duration::from_millis(500);
+
+/// How often a node that waits for its replicas looks for them.
+const FILLING_PAUSE: Duration = Duration::from_millis(50);
 
 /// A change of voters that takes longer is looked at again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,6 +71,13 @@ impl Keeper {
         let ranges = self.store.ranges();
         let captains = ranges.captains().iter().filter_map(|captain| self.store.descriptor(*captain));
         captains.into_iter().any(|captain| captain.replicas.iter().any(|replica| replica.store == node))
+    }
+
+    /// Whether a node has a vote in another crew than this captain's, as far as is applied here.
+    fn votes_elsewhere(&self, captain: RangeId, node: NodeId) -> bool {
+        let ranges = self.store.ranges();
+        let mut replicas = ranges.iter().filter(|range| range.captain() != captain).flat_map(|range| &range.replicas);
+        replicas.any(|replica| replica.store == node && replica.role() != ReplicaRole::Learner)
     }
 
     /// Looks who is there: every second or so, whoever has the lease. `reached` are the nodes that can be talked to.
@@ -118,22 +128,26 @@ impl Keeper {
         self.loads.rates()
     }
 
-    /// Gives a lease to a node that has less to do, where `elsewhere` says how much there is under the leases of others; whether there was one to
-    /// give.
-    pub async fn spread(
-        &mut self,
-        members: &[Peer],
-        elsewhere: &BTreeMap<RangeId, u64>,
-    ) -> Result<bool, ProposeError> {
+    /// Gives a lease to one of the `others` that has less to do; whether there was one to give.
+    pub async fn spread(&mut self, members: &[Peer], others: &[NodeStatus]) -> Result<bool, ProposeError> {
         let (store, clock) = (&self.store, &self.store.env().clock);
         let rest = REST.as_nanos() as u64;
         if self.gave_nanos.is_some_and(|gave| clock.monotonic_nanos() < gave + rest) {
             return Ok(false);
         }
         let (nodes, rates) = (Nodes { members, absences: &self.absences }, self.loads.rates());
+        let elsewhere: BTreeMap<RangeId, u64> = others
+            .iter()
+            .flat_map(|other| other.captains.iter().copied().zip(other.loads.iter().copied()))
+            .collect();
+        // One that is drained would give it back, again and again.
+        let keeps = |node: NodeId| {
+            node == store.identity().store
+                || others.iter().any(|other| other.peer.node == node && other.is_serving && !other.is_draining)
+        };
         let crew = |captain: &RangeId| {
             let descriptor = store.descriptor(*captain)?;
-            let heirs = voters_of(&descriptor).into_iter().filter(|node| nodes.is_heir(*node));
+            let heirs = voters_of(&descriptor).into_iter().filter(|node| nodes.is_heir(*node) && keeps(*node));
             let load = rates.get(captain).or_else(|| elsewhere.get(captain)).copied().unwrap_or(0);
             Some(Crew {
                 captain: *captain,
@@ -169,7 +183,9 @@ impl Keeper {
         let store = &self.store;
         let nodes = Nodes { members, absences: &self.absences };
         let Some(progress) = store.progress_of_crew(captain).await else { return Ok(false) };
-        let (added, removed) = (nodes.without_replica(&progress), nodes.to_be_removed(&progress));
+        let (added, mut removed) = (nodes.without_replica(&progress), nodes.to_be_removed(&progress));
+        // Only who has replicas of all keys can serve any.
+        removed.retain(|node| !self.votes_elsewhere(captain, *node));
         for &node in &added {
             tracing::info!(node, "a node gets a replica");
             store.add_learner(captain, node).await?;
@@ -329,7 +345,7 @@ pub async fn run(place: Arc<Place>) {
                 && opened.store.ranges().captains().len() > 1
                 && rounds % SPREADING_ROUNDS == SPREADING_ROUNDS - 1;
             *place.loads.lock() = loads;
-            if is_calm && let Err(error) = keeper.spread(&members, &loads_elsewhere(&place).await).await {
+            if is_calm && let Err(error) = keeper.spread(&members, &others(&place).await).await {
                 tracing::debug!(%error, "no lease is given away for now");
             }
             match keeper.mend(&members).await {
@@ -362,13 +378,24 @@ pub async fn run(place: Arc<Place>) {
     }
 }
 
-/// How much there is to do under the leases of the other nodes.
-async fn loads_elsewhere(place: &Place) -> BTreeMap<RangeId, u64> {
+/// How the other nodes are, of those that answer.
+async fn others(place: &Place) -> Vec<NodeStatus> {
     let peers = place.peers();
     let asked =
         peers.iter().map(|peer| timeout(PATIENCE, super::admin::status_of(&place.links, &peer.rpc_address)));
-    let answered = join_all(asked).await.into_iter().flatten().flatten();
-    answered.flat_map(|status| status.captains.into_iter().zip(status.loads)).collect()
+    join_all(asked).await.into_iter().flatten().flatten().collect()
+}
+
+/// Waits until this node knows who serves which keys. Where there are several crews it is its own replicas that say so.
+pub async fn until_keys_are_known(place: &Place, store: &Store) {
+    let are_known = || store.ranges().over(&[], &[]).is_some();
+    if are_known() || others(place).await.iter().all(|other| other.crews <= 1) {
+        return;
+    }
+    tracing::info!("ranges are led apart: this node takes clients when it has replicas of all");
+    while !are_known() && !place.is_leaving() {
+        sleep(FILLING_PAUSE).await;
+    }
 }
 
 /// The nodes that can be talked to.

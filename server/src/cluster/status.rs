@@ -1,10 +1,10 @@
 //! How nodes are, for `cairn node status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_raft::ReplicaProgress;
 use cairn_raft::command::ReplicaRole;
+use cairn_raft::{RangeId, ReplicaProgress};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -31,11 +31,17 @@ pub async fn of_this(place: &Place) -> NodeStatus {
     let me = stage.me();
     let store = place.opened().map(|opened| &opened.store);
     let captains = store.map(|store| led(store)).unwrap_or_default();
-    // They have their replicas on the same nodes.
-    let progress = match (store, captains.first()) {
-        (Some(store), Some(captain)) => store.progress_of_crew(*captain).await.unwrap_or_default(),
-        _ => Vec::new(),
-    };
+    let mut replicas = Vec::new();
+    if let Some(store) = store {
+        for &captain in &captains {
+            // For a moment others may lead some of the crew.
+            let progress = match store.progress_of_crew(captain).await {
+                Some(progress) => Some(progress),
+                None => store.progress(captain).await,
+            };
+            replicas.append(&mut replicas_of(captain, &progress.unwrap_or_default()));
+        }
+    }
     let loads = {
         let loads = place.loads.lock();
         captains.iter().map(|captain| loads.get(captain).copied().unwrap_or(0)).collect()
@@ -48,13 +54,14 @@ pub async fn of_this(place: &Place) -> NodeStatus {
         is_founding: stage == Stage::Founding,
         is_serving: matches!(stage, Stage::Serving(_)),
         has_lease: !captains.is_empty(),
-        replicas: replicas(&progress),
+        replicas,
         uptime_seconds: place.started.elapsed().as_secs(),
         version: crate::VERSION.to_owned(),
         is_draining: place.clients.phase() != Phase::Serving,
         sessions: place.clients.count() as u64,
         captains,
         loads,
+        crews: store.map_or(0, |store| store.ranges().captains().len() as u64),
     }
 }
 
@@ -91,15 +98,33 @@ pub async fn of_all(place: &Place) -> Vec<NodeStatus> {
     nodes
 }
 
-/// How many voters the range has when no change of them is under way any more, where its leaseholder has answered.
+/// How many voters a range has at most when no change of them is under way any more, where a leaseholder has answered.
 pub fn voters(nodes: &[NodeStatus]) -> Option<usize> {
-    let replicas = &nodes.iter().find(|node| node.has_lease)?.replicas;
-    Some(replicas.iter().filter(|replica| [VOTER, INCOMING].contains(&&*replica.role)).count())
+    let of_crews = nodes.iter().flat_map(|node| node.replicas.chunk_by(|a, b| a.captain == b.captain));
+    let will_vote = |replica: &&ReplicaStatus| [VOTER, INCOMING].contains(&&*replica.role);
+    of_crews.map(|replicas| replicas.iter().filter(will_vote).count()).max()
+}
+
+/// Whether all leaseholders have said where their replicas are.
+pub fn are_all_told(nodes: &[NodeStatus]) -> bool {
+    let told = crews_told(nodes);
+    told > 0 && nodes.iter().all(|node| node.crews <= told as u64)
+}
+
+/// Of how many crews that is said.
+fn crews_told(nodes: &[NodeStatus]) -> usize {
+    let replicas = nodes.iter().flat_map(|node| &node.replicas);
+    replicas.map(|replica| replica.captain).collect::<BTreeSet<_>>().len()
+}
+
+/// The replicas that a node has, one for each crew, as their leaseholders say.
+pub fn replicas_on(node: u64, nodes: &[NodeStatus]) -> Vec<&ReplicaStatus> {
+    nodes.iter().flat_map(|status| &status.replicas).filter(|replica| replica.node == node).collect()
 }
 
 /// What becomes of a node, in a word.
-fn membership(node: &NodeStatus, replicas: &[&ReplicaStatus]) -> &'static str {
-    let has_left = !replicas.is_empty() && replicas.iter().all(|replica| replica.node != node.peer.node);
+fn membership(node: &NodeStatus, nodes: &[NodeStatus]) -> &'static str {
+    let has_left = are_all_told(nodes) && replicas_on(node.peer.node, nodes).is_empty();
     match (node.peer.is_leaving, node.is_draining) {
         (true, _) if has_left => "decommissioned",
         (true, _) => "decommissioning",
@@ -109,7 +134,7 @@ fn membership(node: &NodeStatus, replicas: &[&ReplicaStatus]) -> &'static str {
     }
 }
 
-fn replicas(progress: &[ReplicaProgress]) -> Vec<ReplicaStatus> {
+fn replicas_of(captain: RangeId, progress: &[ReplicaProgress]) -> Vec<ReplicaStatus> {
     let last = progress.iter().map(|replica| replica.matched).max().unwrap_or(0);
     let status = |replica: &ReplicaProgress| ReplicaStatus {
         node: replica.store,
@@ -123,16 +148,31 @@ fn replicas(progress: &[ReplicaProgress]) -> Vec<ReplicaStatus> {
         matched: replica.matched,
         behind: last - replica.matched,
         needs_snapshot: replica.needs_snapshot,
+        captain,
     };
     progress.iter().map(status).collect()
 }
 
+/// The part of a node's replicas and how far they are behind together, of so many `crews`.
+fn summary(replicas: &[&ReplicaStatus], crews: usize) -> [String; 2] {
+    let Some(foremost) = replicas.iter().max_by_key(|replica| replica.role != LEARNER) else {
+        return ["-".to_owned(), "-".to_owned()];
+    };
+    let role = match replicas.iter().filter(|replica| replica.role == foremost.role).count() {
+        alike if alike < crews => format!("{} in {alike} of {crews}", foremost.role),
+        _ => foremost.role.clone(),
+    };
+    if replicas.iter().any(|replica| replica.needs_snapshot) {
+        return [role, "snapshot".to_owned()];
+    }
+    [role, replicas.iter().map(|replica| replica.behind).sum::<u64>().to_string()]
+}
+
 /// A table for people.
 pub fn table(nodes: &[NodeStatus]) -> String {
-    let replicas: Vec<&ReplicaStatus> = nodes.iter().flat_map(|node| &node.replicas).collect();
     let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
     // Where ranges are led apart there are several.
-    let are_many = nodes.iter().map(|node| node.captains.len()).sum::<usize>() > 1;
+    let are_many = nodes.iter().any(|node| node.crews > 1);
     let heads = [
         "node",
         "address",
@@ -147,7 +187,7 @@ pub fn table(nodes: &[NodeStatus]) -> String {
     ];
     let mut rows = vec![heads.map(str::to_owned)];
     for node in nodes {
-        let replica = replicas.iter().find(|replica| replica.node == node.peer.node);
+        let [role, behind] = summary(&replicas_on(node.peer.node, nodes), crews_told(nodes));
         let state = match (node.is_live, node.is_serving) {
             (true, false) if node.peer.node == 0 => "waiting".to_owned(),
             (true, false) => "starting".to_owned(),
@@ -158,12 +198,10 @@ pub fn table(nodes: &[NodeStatus]) -> String {
             node.peer.rpc_address.clone(),
             node.peer.sql_address.clone(),
             state,
-            membership(node, &replicas).to_owned(),
+            membership(node, nodes).to_owned(),
             if are_many { node.captains.len().to_string() } else { yes(node.has_lease) },
-            replica.map_or("-".to_owned(), |replica| replica.role.clone()),
-            replica.map_or("-".to_owned(), |replica| {
-                if replica.needs_snapshot { "snapshot".to_owned() } else { replica.behind.to_string() }
-            }),
+            role,
+            behind,
             if node.is_live { uptime(node.uptime_seconds) } else { "-".to_owned() },
             if node.is_live { node.version.clone() } else { "-".to_owned() },
         ]);
@@ -225,13 +263,38 @@ node  address  sql address  live  membership      lease  replica  behind  uptime
 2     a:20     a:21         no    active          no     learner  17      -       -
 3     a:30     a:31         no    decommissioned  no     -        -       -       -
 ";
-        assert_eq!(table(&[leader.clone(), dead, left]), expected);
-        let second = NodeStatus { peer: peer(2, 20), captains: vec![5, 7], ..leader.clone() };
-        let first = NodeStatus { captains: vec![1], ..leader };
-        let shown = table(&[first, second]);
-        let leases: Vec<&str> =
-            shown.lines().skip(1).filter_map(|line| line.split_whitespace().nth(5)).collect();
-        assert_eq!(leases, ["1", "2"], "{shown}");
+        assert_eq!(table(&[leader, dead, left]), expected);
+    }
+
+    #[test]
+    fn the_table_sums_up_what_several_leaseholders_say() {
+        let replica = |captain, node, role: &str, behind| ReplicaStatus {
+            captain,
+            node,
+            role: role.to_owned(),
+            behind,
+            ..ReplicaStatus::default()
+        };
+        let node = |node, captains, replicas| NodeStatus {
+            peer: Peer { node, is_leaving: node == 3, ..Peer::default() },
+            is_live: true,
+            is_serving: true,
+            crews: 2,
+            captains,
+            replicas,
+            ..NodeStatus::default()
+        };
+        let first = node(1, vec![1], vec![replica(1, 1, VOTER, 0), replica(1, 2, LEARNER, 3)]);
+        let of_second = vec![replica(5, 1, VOTER, 0), replica(5, 2, VOTER, 4), replica(5, 3, LEARNER, 0)];
+        let (second, third) = (node(2, vec![5], of_second), node(3, vec![], vec![]));
+        let expected = "\
+node  address  sql address  live  membership       lease  replica            behind  uptime  version
+1                           yes   active           1      voter              0       0s
+2                           yes   active           1      voter in 1 of 2    7       0s
+3                           yes   decommissioning  0      learner in 1 of 2  0       0s
+";
+        assert_eq!(table(&[first.clone(), second, third.clone()]), expected);
+        assert!(table(&[first, third]).contains("decommissioning"), "not all leaseholders have answered");
     }
 
     #[test]
