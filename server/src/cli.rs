@@ -15,7 +15,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use self::node::NodeCommand;
 use crate::cluster::admin::{self, DRAIN_TIMEOUT};
 use crate::cluster::cluster_name;
-use crate::config::{ConfigFile, parse_bytes, parse_duration};
+use crate::config::{ConfigFile, Locality, parse_bytes, parse_duration, parse_locality};
 use crate::debug;
 use crate::demo::Demo;
 use crate::error::{Error, Result, reason};
@@ -191,6 +191,10 @@ struct StartArgs {
     #[arg(long, value_name = "N", env = "CAIRN_MAX_CONNECTIONS", hide_env_values = true)]
     max_connections: Option<usize>,
 
+    /// Where the node is, the widest first, such as region=eu,zone=a: votes go to nodes that are far apart
+    #[arg(long, value_name = "KEY=VALUE,…", env = "CAIRN_LOCALITY", hide_env_values = true, value_parser = parse_locality)]
+    locality: Option<Locality>,
+
     /// Have another node take the place of one that is away for so long [default: 5min]
     ///
     /// What counts is what the node with the lease was started with: say the same on all.
@@ -332,6 +336,7 @@ fn start(args: StartArgs) -> Result<()> {
         rpc_addr: args.rpc_addr.or(file.rpc_addr).unwrap_or(defaults.rpc_addr),
         advertise_addr: args.advertise_addr.or(file.advertise_addr),
         join: args.join.or(file.join).unwrap_or(defaults.join),
+        locality: args.locality.or(file.locality).map_or(defaults.locality, |locality| locality.0),
         http_addr: http_addr.filter(|addr| addr != "none"),
         certs_dir: args.certs_dir.or(file.certs_dir),
         insecure: args.insecure.or(file.insecure).unwrap_or(defaults.insecure),

@@ -22,6 +22,8 @@ pub struct ConfigFile {
     pub advertise_addr: Option<String>,
     /// `--join`
     pub join: Option<Vec<String>>,
+    /// `--locality`
+    pub locality: Option<Locality>,
     /// `--http-addr`
     pub http_addr: Option<String>,
     /// `--certs-dir`
@@ -92,6 +94,30 @@ impl TryFrom<toml::Value> for Time {
     }
 }
 
+/// Where a node is: `region=eu,zone=a`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Locality(pub String);
+
+impl TryFrom<String> for Locality {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Locality, String> {
+        parse_locality(&text)
+    }
+}
+
+/// Reads a locality.
+pub fn parse_locality(text: &str) -> Result<Locality, String> {
+    let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_graphic() && c != '=');
+    let is_tier = |tier: &str| tier.split_once('=').is_some_and(|(key, value)| is_word(key) && is_word(value));
+    if text.split(',').all(is_tier) {
+        Ok(Locality(text.to_owned()))
+    } else {
+        Err(format!("\"{text}\" is not a locality such as region=eu,zone=a"))
+    }
+}
+
 /// Reads a time such as `5min`, `30s`, `500ms` or `300`, in the units of PostgreSQL's settings.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let expected = || format!("\"{text}\" is not a time: a number with ms, s, min, h or d is expected");
@@ -132,6 +158,14 @@ pub fn parse_bytes(text: &str) -> Result<usize, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_locality_has_keys_with_values() {
+        assert_eq!(parse_locality("region=eu-1,zone=a"), Ok(Locality("region=eu-1,zone=a".into())));
+        for wrong in ["", "eu", "region=", "=eu", "region=eu,", "region=eu, zone=a", "a=b=c"] {
+            assert!(parse_locality(wrong).is_err(), "{wrong}");
+        }
+    }
 
     #[test]
     fn sizes_have_units() {

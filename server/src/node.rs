@@ -47,6 +47,8 @@ pub struct NodeConfig {
     pub advertise_addr: Option<String>,
     /// Nodes of the cluster that a new node is to join, `HOST:PORT` each; none: it founds one.
     pub join: Vec<String>,
+    /// What it has in common with other nodes, the widest first: `KEY=VALUE,…`, or nothing.
+    pub locality: String,
     /// Where health and metrics are shown, `HOST:PORT`; none: nowhere.
     pub http_addr: Option<String>,
     /// Directory of the certificates; none: nothing is encrypted.
@@ -71,6 +73,7 @@ impl Default for NodeConfig {
             rpc_addr: "127.0.0.1:26433".into(),
             advertise_addr: None,
             join: Vec::new(),
+            locality: String::new(),
             http_addr: Some("127.0.0.1:26434".into()),
             certs_dir: None,
             insecure: false,
@@ -193,8 +196,7 @@ impl Node {
             sql_address,
             links.clone(),
             clients,
-            config.replace_after,
-            config.keep_leases,
+            config,
         );
         let rpc_thread = OwnThread::start()?;
         let transport = {

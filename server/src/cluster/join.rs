@@ -77,6 +77,7 @@ async fn ask(place: &Place, address: &str) -> Result<(Me, Vec<Peer>), Status> {
         token: place.file.token().to_vec().into(),
         rpc_address: place.rpc_address.clone(),
         sql_address: place.sql_address.clone(),
+        locality: place.locality.clone(),
     };
     let asked = timeout(PATIENCE, admin::join(&place.links, address, request));
     let answer = asked.await.map_err(|_| Status::deadline_exceeded("no answer"))??;

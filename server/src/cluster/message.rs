@@ -19,6 +19,10 @@ pub struct Peer {
     #[prost(bool, tag = "4")]
     #[serde(default)]
     pub is_leaving: bool,
+    /// What it has in common with others, the widest first: `region=eu,zone=a`. May be empty.
+    #[prost(string, tag = "5")]
+    #[serde(default)]
+    pub locality: String,
 }
 
 /// A row of the registry.
@@ -56,6 +60,9 @@ pub struct JoinRequest {
     /// Where clients reach it.
     #[prost(string, tag = "3")]
     pub sql_address: String,
+    /// As [`Peer::locality`].
+    #[prost(string, tag = "4")]
+    pub locality: String,
 }
 
 /// A node has its place.

@@ -34,6 +34,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tonic::Status;
 
 use crate::connection::registry::Registry;
+use crate::node::NodeConfig;
 use crate::transport::{Links, Me, TcpTransport};
 use message::Peer;
 use node_file::NodeFile;
@@ -52,6 +53,8 @@ pub struct Place {
     pub rpc_address: String,
     /// Where clients reach it.
     pub sql_address: String,
+    /// As [`Peer::locality`].
+    pub locality: String,
     /// How it reaches other nodes.
     pub links: Links,
     /// When it was started.
@@ -122,8 +125,7 @@ impl Place {
         sql_address: String,
         links: Links,
         clients: Arc<Registry>,
-        replace_after: Duration,
-        keeps_leases: bool,
+        config: &NodeConfig,
     ) -> (Arc<Place>, mpsc::Receiver<InitOrder>) {
         let (init, told) = mpsc::channel(4);
         let place = Place {
@@ -133,8 +135,9 @@ impl Place {
             links,
             started: Instant::now(),
             clients,
-            replace_after,
-            keeps_leases,
+            locality: config.locality.clone(),
+            replace_after: config.replace_after,
+            keeps_leases: config.keep_leases,
             loads: Mutex::default(),
             changed: Notify::new(),
             stage: watch::Sender::new(Stage::Waiting),
@@ -156,6 +159,7 @@ impl Place {
             rpc_address: self.rpc_address.clone(),
             sql_address: self.sql_address.clone(),
             is_leaving: self.is_leaving(),
+            locality: self.locality.clone(),
         }
     }
 

@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(file.token(), token);
         let me = Me { cluster: [7; 16], node: 3 };
         file.admit(me).unwrap();
-        let peer = Peer { node: 1, rpc_address: "a:1".into(), sql_address: "a:2".into(), is_leaving: false };
+        let peer = Peer { node: 1, rpc_address: "a:1".into(), sql_address: "a:2".into(), ..Peer::default() };
         file.set_peers(vec![peer.clone()]);
         let file = NodeFile::open(root.path()).unwrap();
         assert_eq!((file.me(), file.is_founded()), (Some(me), false));

@@ -5,7 +5,11 @@
 //! leave. The place is taken in one joint change, whose quorums both consist of replicas that answer, so there is never
 //! a moment with less than a quorum alive; where nobody can take a place, it is kept by whoever has it. A replica that
 //! nobody counts on any more is removed: the log would be kept for it. Its node gets another when it is back for good.
+//!
+//! **Voters are as far apart as can be**, by the localities of their nodes: the two that are closest count first, as what ends both
+//! ends the quorum. A vote goes from one node that is well to another only where that makes them strictly farther apart, so it comes to rest.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -118,20 +122,61 @@ impl Nodes<'_> {
                 && self.absences.is_reliable(node)
                 && !self.is_leaving(node)
         };
-        let ready = of_role(ReplicaRole::Learner).filter(is_ready).map(|replica| replica.store);
+        // By number, so that all crews choose alike.
+        let mut ready: BTreeSet<NodeId> =
+            of_role(ReplicaRole::Learner).filter(is_ready).map(|replica| replica.store).collect();
+        let (mut best, mut bad): (Vec<NodeId>, Vec<NodeId>) =
+            voters.iter().partition(|node| !self.is_unwanted(**node));
+        if bad.is_empty() && voters.len() >= VOTERS {
+            // While one is missed, the others are needed where they are.
+            let are_well = of_role(ReplicaRole::Voter).all(|replica| is_ready(&replica));
+            return self.farther_apart(&voters, &ready).filter(|_| are_well);
+        }
         // Ranges change one after the other, and one store has to lead all of them: while two keep their votes everywhere, one can,
         // whoever dies meanwhile.
-        let ready = ready.take(if voters.len() < VOTERS { VOTERS } else { 1 });
-        let (good, mut bad): (Vec<NodeId>, Vec<NodeId>) =
-            voters.iter().partition(|node| !self.is_unwanted(**node));
+        let places = if voters.len() < VOTERS { VOTERS } else { 1 };
+        for _ in 0..places {
+            let with = |node: &NodeId| self.closeness(&[&best[..], &[*node]].concat());
+            let Some(farthest) = ready.iter().copied().min_by_key(with) else { break };
+            ready.remove(&farthest);
+            best.push(farthest);
+        }
         // Who still answers keeps its vote for longer.
         bad.sort_by_key(|node| self.absences.is_away(*node));
-        let mut best: Vec<NodeId> = good.into_iter().chain(ready).chain(bad).collect();
+        best.append(&mut bad);
         // Two voters would stand still with either of them: the second one waits for a third.
         let wanted = if best.len() >= VOTERS { VOTERS.max(voters.len()) } else { voters.len() };
         best.truncate(wanted);
         let is_same = best.iter().collect::<BTreeSet<_>>() == voters.iter().collect();
         (!is_same).then_some(best)
+    }
+
+    /// The voters with one of `spares` in the place of another, where that makes them farther apart.
+    fn farther_apart(&self, voters: &[NodeId], spares: &BTreeSet<NodeId>) -> Option<Vec<NodeId>> {
+        let exchanges = voters.iter().flat_map(|goes| {
+            spares.iter().map(move |comes| {
+                let next: Vec<NodeId> = voters.iter().map(|node| *if node == goes { comes } else { node }).collect();
+                (self.closeness(&next), Reverse(*goes), *comes, next)
+            })
+        });
+        let (closeness, .., next) = exchanges.min()?;
+        (closeness < self.closeness(voters)).then_some(next)
+    }
+
+    /// How many tiers of their localities each two of these nodes share, the closest first. Those that are not known to differ are as close as
+    /// can be.
+    fn closeness(&self, nodes: &[NodeId]) -> Vec<usize> {
+        let tiers = |node: NodeId| {
+            let peer = self.members.iter().find(|peer| peer.node == node);
+            peer.map_or("", |peer| peer.locality.as_str()).split_terminator(',')
+        };
+        let shared = |a, b| tiers(a).zip(tiers(b)).position(|(a, b)| a != b).unwrap_or(usize::MAX);
+        let mut all = Vec::new();
+        for (at, node) in nodes.iter().enumerate() {
+            all.extend(nodes[..at].iter().map(|other| shared(*node, *other)));
+        }
+        all.sort_unstable_by_key(|shared| Reverse(*shared));
+        all
     }
 
     /// Whether none of these nodes is away now.
@@ -189,6 +234,7 @@ pub fn may_leave(
 #[cfg(test)]
 mod tests {
     use ReplicaRole::{Learner, Voter, VoterIncoming};
+    use cairn_kv::sim::SimRng;
 
     use super::*;
 
@@ -255,6 +301,63 @@ mod tests {
         assert_eq!(better(&with(&spares), &[2], &[3]), Some(vec![1, 4, 2]), "one after the other");
         let pair = [replica(1, Voter, true), replica(2, Learner, true)];
         assert_eq!(better(&pair, &[1], &[]), Some(vec![2]), "a single voter moves");
+    }
+
+    /// Nodes 1, 2, … in these places.
+    fn located(localities: &[impl ToString]) -> Vec<Peer> {
+        let mut members = members(localities.len() as NodeId, &[]);
+        for (peer, locality) in members.iter_mut().zip(localities) {
+            peer.locality = locality.to_string();
+        }
+        members
+    }
+
+    /// Changes voters until they stay.
+    fn settle(members: &[Peer], given_up_nodes: &[NodeId], mut voters: Vec<NodeId>) -> Vec<NodeId> {
+        let absences = given_up(given_up_nodes);
+        for _ in 0..10 {
+            let role = |node| if voters.contains(&node) { Voter } else { Learner };
+            let replicas: Vec<_> = members.iter().map(|peer| replica(peer.node, role(peer.node), true)).collect();
+            let Some(better) = (Nodes { members, absences: &absences }).better_voters(&replicas) else {
+                voters.sort_unstable();
+                return voters;
+            };
+            let kept = better.iter().filter(|node| voters.contains(node)).count();
+            assert!(voters.len() < VOTERS || kept == VOTERS - 1, "{voters:?} become {better:?}");
+            voters = better;
+        }
+        panic!("the voters of {members:?} do not come to rest");
+    }
+
+    #[test]
+    fn votes_go_to_nodes_that_are_far_apart() {
+        let zones = located(&["z=a", "z=a", "z=b", "z=b", "z=c", "z=c"]);
+        assert_eq!(settle(&zones, &[], vec![1]), [1, 3, 5]);
+        assert_eq!(settle(&zones, &[], vec![1, 2, 3]), [1, 3, 5]);
+        assert_eq!(settle(&zones, &[], vec![2, 4, 6]), [2, 4, 6], "others are no better");
+        assert_eq!(settle(&zones, &[5], vec![1, 3, 5]), [1, 3, 6], "its neighbour takes its place");
+        assert_eq!(settle(&zones, &[5, 6], vec![1, 3, 5]), [1, 2, 3], "any is better than none");
+        let unknown = located(&["z=a", "", "z=b", "z=c"]);
+        assert_eq!(settle(&unknown, &[], vec![1, 2, 3]), [1, 3, 4]);
+        let absences = given_up(&[]);
+        let lagging = [(1, Voter), (2, Voter), (3, Voter), (5, Learner)].map(|(node, role)| replica(node, role, node != 3));
+        assert_eq!(Nodes { members: &zones, absences: &absences }.better_voters(&lagging), None);
+    }
+
+    #[test]
+    fn voters_come_to_rest_as_far_apart_as_can_be() {
+        for seed in 0..300 {
+            let rng = SimRng::stream(seed, "localities");
+            let count = rng.between(3, 9);
+            let draw = |_| format!("region={},zone={},rack={}", rng.below(2), rng.below(3), rng.below(2));
+            let members = located(&(0..count).map(draw).collect::<Vec<_>>());
+            let voters = settle(&members, &[], if seed % 2 == 0 { vec![1] } else { vec![1, 2, 3] });
+            let nodes = Nodes { members: &members, absences: &given_up(&[]) };
+            for number in 0..count.pow(3) {
+                let others = [number % count, number / count % count, number / count / count].map(|at| at + 1);
+                assert!(nodes.closeness(&voters) <= nodes.closeness(&others), "seed {seed}: {others:?}");
+            }
+        }
     }
 
     #[test]

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cairn_kv::seam::NodeId;
 use cairn_sql::catalog::store::{scan_all, system_key};
 use cairn_sql::storage::ids;
@@ -16,7 +15,7 @@ use cairn_txn::{Db, Txn, TxnOptions};
 use prost::Message as _;
 
 use super::FIRST_NODE;
-use super::message::{Member, Peer};
+use super::message::{JoinRequest, Member, Peer};
 
 /// The row that has the next number instead of a node.
 const NEXT: u64 = 0;
@@ -36,16 +35,11 @@ pub async fn members(db: &Arc<Db>) -> Result<Vec<Member>> {
     members
 }
 
-/// The number of the node whose directory is known by `token`: the one that it has, or a new one. The node is where
-/// `rpc_address` and `sql_address` say.
-pub async fn admit(db: &Arc<Db>, token: &[u8], rpc_address: &str, sql_address: &str) -> Result<NodeId> {
-    let peer = Peer {
-        node: NEXT,
-        rpc_address: rpc_address.into(),
-        sql_address: sql_address.into(),
-        is_leaving: false,
-    };
-    let asking = Member { peer, token: Bytes::copy_from_slice(token) };
+/// The number of the node that asks, whose directory is known by its token: the one that it has, or a new one.
+pub async fn admit(db: &Arc<Db>, request: JoinRequest) -> Result<NodeId> {
+    let JoinRequest { token, rpc_address, sql_address, locality } = request;
+    let peer = Peer { node: NEXT, rpc_address, sql_address, is_leaving: false, locality };
+    let asking = Member { peer, token };
     again(|| try_admit(db, &asking)).await
 }
 

@@ -184,7 +184,10 @@ pub fn table(nodes: &[NodeStatus]) -> String {
         "behind",
         "uptime",
         "version",
+        "locality",
     ];
+    // The last one only where somebody has any.
+    let columns = heads.len() - usize::from(nodes.iter().all(|node| node.peer.locality.is_empty()));
     let mut rows = vec![heads.map(str::to_owned)];
     for node in nodes {
         let [role, behind] = summary(&replicas_on(node.peer.node, nodes), crews_told(nodes));
@@ -204,10 +207,11 @@ pub fn table(nodes: &[NodeStatus]) -> String {
             behind,
             if node.is_live { uptime(node.uptime_seconds) } else { "-".to_owned() },
             if node.is_live { node.version.clone() } else { "-".to_owned() },
+            node.peer.locality.clone(),
         ]);
     }
     let widths: Vec<usize> =
-        (0..heads.len()).map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0)).collect();
+        (0..columns).map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0)).collect();
     let mut text = String::new();
     for row in rows {
         let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
@@ -238,6 +242,7 @@ mod tests {
             rpc_address: format!("a:{port}"),
             sql_address: format!("a:{}", port + 1),
             is_leaving: node > 2,
+            locality: String::new(),
         };
         let replica = |node: u64, role: &str, behind| ReplicaStatus {
             node,
