@@ -2,8 +2,8 @@
 //!
 //! Each lock table breaks the circles that it can see. What lies between two of them nobody sees but who asks for both: so whoever has waited
 //! for a lock for a while, in a cluster with several crews, looks at the locks of all, and again, as what one leaseholder tells may be over
-//! when another one does. Of a circle that is there both times the youngest session fails. Since every one in it looks, and finds itself in some
-//! circle, the youngest of all does fail.
+//! when another one does. Of a circle that is there both times one session fails: the youngest, as the others leave it time to. But that one
+//! may have waited for long, and look seldom by now; so whoever has closed a circle sees to it that it is broken soon.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,6 +16,9 @@ use crate::{CancelToken, Db, TxnError, TxnOptions};
 /// For so long nobody looks, and between two looks at most.
 const FIRST_LOOK: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Who has found a circle leaves so much time to each younger one in it.
+const TURN: Duration = Duration::from_millis(40);
 
 /// A session: its transactions are one where they wait.
 type Session = (NodeId, u64);
@@ -47,7 +50,8 @@ async fn find_own(db: &Db, own: Session) -> String {
         db.store().env().runtime.sleep(pause).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
         let Some(circle) = look(db, own).await else { continue };
-        if look(db, own).await.is_some_and(|again| again == circle) && circle.youngest() == own {
+        db.store().env().runtime.sleep(TURN * circle.younger_than(own)).await;
+        if look(db, own).await.is_some_and(|again| again == circle) {
             return circle.tell();
         }
     }
@@ -92,10 +96,8 @@ impl Circle {
         None
     }
 
-    fn youngest(&self) -> Session {
-        let sessions = self.0.iter().map(|((node, session), _)| (*session, *node));
-        let (session, node) = sessions.max().expect("it has members");
-        (node, session)
+    fn younger_than(&self, (node, session): Session) -> u32 {
+        self.0.iter().filter(|((of, other), _)| (*other, *of) > (session, node)).count() as u32
     }
 
     fn tell(&self) -> String {
@@ -139,9 +141,9 @@ mod tests {
         locks.push(lock("t", 1, 5, false));
         locks.push(lock("t", 1, 4, false));
         assert!(Circle::through((1, 4), &locks).is_none(), "it waits behind one");
-        for own in [(1, 5), (2, 7), (3, 6)] {
+        for (own, younger) in [((1, 5), 2), ((2, 7), 0), ((3, 6), 1)] {
             let circle = Circle::through(own, &locks).expect("there is one");
-            assert_eq!((circle.0.len(), circle.youngest(), circle.0[0].0), (3, (2, 7), own));
+            assert_eq!((circle.0.len(), circle.younger_than(own), circle.0[0].0), (3, younger, own));
         }
         let told = Circle::through((1, 5), &locks).expect("there is one").tell();
         assert!(told.starts_with("Session 5 waits for"), "{told}");

@@ -16,6 +16,7 @@ use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use hashbrown::HashTable;
 
+use super::circles::unless_in_circle;
 use super::participant::Parts;
 use crate::leaseholder::slot::KeyHash;
 use crate::{LockStrength, Txn, TxnError};
@@ -130,7 +131,8 @@ impl Txn {
             let others = locks.iter().position(is_of_other).unwrap_or(locks.len());
             let rest = locks.split_off(others);
             let Parts { participant, asking, locks: held, .. } = self.parts();
-            participant.lock_objects(&asking, held, std::mem::replace(&mut locks, rest)).await?;
+            let lock = participant.lock_objects(&asking, held, std::mem::replace(&mut locks, rest));
+            unless_in_circle(asking.db, asking.options, lock).await?;
         }
         self.draw_over_crews(true).await
     }

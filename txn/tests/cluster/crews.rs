@@ -189,3 +189,28 @@ fn of_two_that_wait_for_one_another_at_two_leaseholders_the_younger_fails() {
         });
     }
 }
+
+#[test]
+fn a_circle_is_broken_soon_however_long_the_younger_has_waited() {
+    for seed in 0..3 {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            lead_apart(&cluster).await;
+            let locks = async |session: u64, [first, second]: [&str; 2], after_ms: u64| {
+                let db = cluster.db((seed + session) as usize % NODES).expect("it runs");
+                let mut txn = db.begin(TxnOptions { session, ..TxnOptions::default() });
+                txn.lock_row(first.as_bytes(), LockStrength::Exclusive).await.expect("free");
+                cluster.sleep_ms(after_ms).await;
+                let begun = cluster.now_ms();
+                let outcome = txn.lock_row(second.as_bytes(), LockStrength::Exclusive).await;
+                txn.rollback().await;
+                (outcome, cluster.now_ms() - begun)
+            };
+            let ((older, took), (younger, _)) =
+                futures_util::join!(locks(1, ["a", "t"], 1_000), locks(2, ["t", "a"], 10));
+            assert!(took <= 200, "seed {seed}: after {took} ms");
+            assert!(matches!(older, Err(TxnError::Deadlock { .. })), "seed {seed}: {older:?}");
+            younger.expect("it waits for the other one");
+        });
+    }
+}
