@@ -207,7 +207,8 @@ fn describe_payload(payload: &Payload) -> String {
 
 /// A split in a line.
 fn describe_split(split: &Split) -> String {
-    format!("split before {}: range {} behind it", escape(&split.right.start), split.right.range)
+    let apart = if split.right.is_captain() { ", with a lease of its own" } else { "" };
+    format!("split before {}: range {} behind it{apart}", escape(&split.right.start), split.right.range)
 }
 
 /// Effects in a line: keys, not values.

@@ -1,14 +1,17 @@
 //! `cairn debug`: what a stopped store holds, for people. Nothing is changed: the log is only
 //! read, RocksDB is opened read-only, and the store's lock keeps a node from starting meanwhile.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
-use cairn_kv::{local_keys, mvcc, version};
-use cairn_raft::StoreError;
-use cairn_raft::debug as log_debug;
+use cairn_kv::{Timestamp, local_keys, mvcc, version};
+use cairn_raft::log_reader::{self, ReplicaInfo};
+use cairn_raft::{RangeId, StoreError, debug as log_debug};
 use cairn_sql::inspect::objects::Objects;
 use cairn_sql::storage::check::check_tables;
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, text_of};
@@ -155,7 +158,15 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
     let stopped = is_log_whole.then(|| StoppedStore::open(store)).transpose()?;
     let engine = stopped.as_ref().map_or(&engine as &dyn Engine, |stopped| &*stopped.engine);
     let mut found = Vec::new();
-    let tables = check_tables(engine, &mut |problem| found.push(problem))
+    let replicas = stopped.as_ref().map(|stopped| log_reader::replicas(Arc::clone(&stopped.log), engine));
+    let replicas = replicas.transpose().map_err(|error| store_error(store, &error.into()))?.unwrap_or_default();
+    let unsure = Cell::new(0_u64);
+    let counted = |keys: [&[u8]; 2]| -> cairn_kv::Result<bool> {
+        let may = may_lag(engine, &replicas, keys)?;
+        unsure.set(unsure.get() + u64::from(may));
+        Ok(may)
+    };
+    let tables = check_tables(engine, &counted, &mut |problem| found.push(problem))
         .map_err(|error| store_error(store, &error.into()))?;
     for problem in found {
         report(out, &problem)?;
@@ -163,6 +174,14 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
     for table in tables {
         writeln!(out, "table    {}: {} rows, {} index entries", table.name, table.rows, table.entries)
             .map_err(write_error)?;
+    }
+    if replicas.len() > 1 {
+        let crews = replicas.values().filter(|replica| replica.descriptor.is_captain()).count();
+        writeln!(out, "ranges   {}, in {crews} crews", replicas.len()).map_err(write_error)?;
+    }
+    if unsure.get() > 0 {
+        let words = "times a row and an index entry disagree of which one is newer than what the other's range is known to have.";
+        writeln!(out, "Not judged: {} {words}", unsure.get()).map_err(write_error)?;
     }
     let mut locks = engine.iter(Cf::Lock, &[], &[]).map_err(|error| store_error(store, &error.into()))?;
     locks.seek_to_first();
@@ -172,6 +191,22 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
         writeln!(out, "{words}").map_err(write_error)?;
     }
     Ok(problems)
+}
+
+/// Whether one of two keys was written later than the range of the other one is known to have all that was committed.
+fn may_lag(
+    engine: &dyn Engine,
+    replicas: &BTreeMap<RangeId, ReplicaInfo>,
+    keys: [&[u8]; 2],
+) -> cairn_kv::Result<bool> {
+    let [one, other] = keys.map(|key| {
+        replicas.values().find(|of| version::in_span(key, &of.descriptor.start, &of.descriptor.end))
+    });
+    if one.map(|of| of.descriptor.range) == other.map(|of| of.descriptor.range) {
+        return Ok(false);
+    }
+    let until = |of: Option<&ReplicaInfo>| of.map_or(Timestamp::ZERO, ReplicaInfo::complete_until);
+    Ok(mvcc::newest(engine, keys[0])?.0 > until(other) || mvcc::newest(engine, keys[1])?.0 > until(one))
 }
 
 /// Lets what writes text write to a stream.

@@ -117,9 +117,9 @@ impl StoppedNode {
             let replicas = log_reader::replicas(Arc::clone(&store.log), &*store.engine);
             let replicas = replicas.map_err(|error| store_error(&path, &error.into()))?;
             // What one of them lacks is told of all.
-            Ok((store, replicas.into_values().min_by_key(ReplicaInfo::complete_until)))
+            Ok((store, replicas.len(), replicas.into_values().min_by_key(ReplicaInfo::complete_until)))
         });
-        let (store, replica) = opened.await.map_err(|_| Error::new("opening the store panicked"))??;
+        let (store, ranges, replica) = opened.await.map_err(|_| Error::new("opening the store panicked"))??;
         let path = store.path().to_owned();
         let Some(replica) = replica.filter(|_| store.stopped.has_replica) else {
             return Err(Error::new(format!(
@@ -127,7 +127,7 @@ impl StoppedNode {
                 path.display()
             )));
         };
-        let notice = notice(&replica);
+        let notice = notice(&replica, ranges);
         let folder = Folder::create("debug")?;
         let runtime = TokioRuntime::current();
         let sql = open_sql(&store, &folder, &runtime, notice.clone()).await;
@@ -211,8 +211,8 @@ async fn open_sql(
     sql.map_err(|error| error.message().to_string())
 }
 
-/// What sessions are told: how much of the truth this store has.
-fn notice(replica: &ReplicaInfo) -> SqlError {
+/// What sessions are told: how much of the truth this store has, of whose `ranges` that of `replica` has least.
+fn notice(replica: &ReplicaInfo, ranges: usize) -> SqlError {
     let what = |detail: String| {
         let message =
             format!("this is the store of node {}, which is stopped: it can only be read", replica.store);
@@ -231,6 +231,10 @@ fn notice(replica: &ReplicaInfo) -> SqlError {
             format!("All that was committed until {until} is here, what is newer may be missing.")
         }
     };
+    if ranges > 1 {
+        // Their logs are in no order to one another.
+        return what(format!("It has {ranges} ranges. {until} Of such a transaction some ranges may have their part."));
+    }
     let unknown = match replica.log.last.saturating_sub(index) {
         0 => String::new(),
         count => format!(" {count} more in its log may be committed or not."),

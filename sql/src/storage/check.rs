@@ -2,7 +2,7 @@
 //!
 //! A flush covers all families at one point of the log, so the newest committed versions agree
 //! with one another in whatever was flushed. Keys with an intent are left out: their transaction
-//! may have been resolved on one side only.
+//! may have been resolved on one side only. So are keys of two ranges of which one may lag: their logs are in no order to one another.
 
 use std::cell::OnceCell;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -33,9 +33,12 @@ pub struct TableCheck {
     pub entries: u64,
 }
 
+/// Tells of two keys that disagree whether that may be because the store has a commit's write of one, and not yet of the other.
+pub type MayLag<'a> = dyn Fn([&[u8]; 2]) -> Result<bool> + 'a;
+
 /// Checks all tables: each row decodes and has its entry in each index, each entry its row. What
 /// is wrong goes to `problem`, with family and key.
-pub fn check_tables(engine: &dyn Engine, problem: &mut dyn FnMut(String)) -> Result<Vec<TableCheck>> {
+pub fn check_tables(engine: &dyn Engine, may_lag: &MayLag<'_>, problem: &mut dyn FnMut(String)) -> Result<Vec<TableCheck>> {
     let mut tables = Vec::new();
     let (start, end) = (key::index_prefix(ids::DESCRIPTORS), key::index_end(ids::DESCRIPTORS));
     let mut catalog = Catalog::default();
@@ -54,7 +57,7 @@ pub fn check_tables(engine: &dyn Engine, problem: &mut dyn FnMut(String)) -> Res
     let mut checked = Vec::with_capacity(tables.len());
     for table in &tables {
         match bind_expressions(table, &catalog) {
-            Ok(()) => checked.push(check_table(engine, table, problem)?),
+            Ok(()) => checked.push(check_table(engine, table, may_lag, problem)?),
             Err(error) => problem(format!("expressions of table {}: {}", table.name, error.message())),
         }
     }
@@ -119,6 +122,7 @@ pub fn bind_expressions(table: &TableDesc, catalog: &Arc<Catalog>) -> crate::Res
 pub fn check_table(
     engine: &dyn Engine,
     table: &TableDesc,
+    may_lag: &MayLag<'_>,
     problem: &mut dyn FnMut(String),
 ) -> Result<TableCheck> {
     let layout = TableLayout::new(table);
@@ -140,7 +144,7 @@ pub fn check_table(
             }
             for (entry, value) in index.entries(&row, primary_key).map_err(corruption)? {
                 let there = newest(engine, &entry)?;
-                if there.as_deref() == Some(&value[..]) || locked.has(&[row_key, &entry])? {
+                if there.as_deref() == Some(&value[..]) || locked.has(&[row_key, &entry])? || may_lag([row_key, &entry])? {
                     continue;
                 }
                 let what = match there {
@@ -179,7 +183,7 @@ pub fn check_table(
                     "an entry that its row does not have"
                 }
             };
-            if !locked.has(&[&row_key, entry_key])? {
+            if !locked.has(&[&row_key, entry_key])? && !may_lag([&row_key, entry_key])? {
                 problem(orphan(&format!("{why}, {}", version::escape(&row_key))));
             }
             Ok(())
