@@ -140,14 +140,10 @@ impl Keeper {
             .iter()
             .flat_map(|other| other.captains.iter().copied().zip(other.loads.iter().copied()))
             .collect();
-        // One that is drained would give it back, again and again.
-        let keeps = |node: NodeId| {
-            node == store.identity().store
-                || others.iter().any(|other| other.peer.node == node && other.is_serving && !other.is_draining)
-        };
+        let keeping = keeping(others);
         let crew = |captain: &RangeId| {
             let descriptor = store.descriptor(*captain)?;
-            let heirs = voters_of(&descriptor).into_iter().filter(|node| nodes.is_heir(*node) && keeps(*node));
+            let heirs = voters_of(&descriptor).into_iter().filter(|node| nodes.is_heir(*node) && (*node == store.identity().store || keeping.contains(node)));
             let load = rates.get(captain).or_else(|| elsewhere.get(captain)).copied().unwrap_or(0);
             Some(Crew {
                 captain: *captain,
@@ -386,6 +382,12 @@ async fn others(place: &Place) -> Vec<NodeStatus> {
     join_all(asked).await.into_iter().flatten().flatten().collect()
 }
 
+/// Those nodes that would keep a lease: one that is drained gives it away again.
+fn keeping(nodes: &[NodeStatus]) -> Vec<NodeId> {
+    let keeps = |node: &&NodeStatus| node.is_serving && !node.is_draining && !node.peer.is_leaving;
+    nodes.iter().filter(keeps).map(|node| node.peer.node).collect()
+}
+
 /// Waits until this node knows who serves which keys. Where there are several crews it is its own replicas that say so.
 pub async fn until_keys_are_known(place: &Place, store: &Store) {
     let are_known = || store.ranges().over(&[], &[]).is_some();
@@ -408,7 +410,7 @@ fn reached(place: &Place) -> Vec<NodeId> {
 pub async fn may_drain(place: &Place) -> bool {
     let Some(opened) = place.opened() else { return true };
     for captain in led(&opened.store) {
-        if heir(&opened.store, captain, &reached(place)).await.is_none() {
+        if heir(&opened.store, captain, &reached(place), &[]).await.is_none() {
             return false;
         }
     }
@@ -422,16 +424,20 @@ pub async fn hand_over(place: &Place) -> bool {
     // Whoever ends this node has to know that the other one has taken it.
     let _alone = place.handing_over.lock().await;
     let captains = led(&opened.store);
-    let mut are_taken = !captains.is_empty();
+    if captains.is_empty() {
+        return false;
+    }
+    let keeping = keeping(&others(place).await);
+    let mut are_taken = true;
     for captain in captains {
-        are_taken &= hand_over_crew(place, &opened.store, captain).await;
+        are_taken &= hand_over_crew(place, &opened.store, captain, &keeping).await;
     }
     are_taken
 }
 
-async fn hand_over_crew(place: &Place, store: &Store, captain: RangeId) -> bool {
+async fn hand_over_crew(place: &Place, store: &Store, captain: RangeId, keeping: &[NodeId]) -> bool {
     for _ in 0..HAND_OVER_ATTEMPTS {
-        let Some(to) = heir(store, captain, &reached(place)).await else { return false };
+        let Some(to) = heir(store, captain, &reached(place), keeping).await else { return false };
         match store.cede(captain, to).await {
             Ok(()) => {
                 tracing::info!(node = to, range = captain, "the lease is handed over");
@@ -452,14 +458,18 @@ const HAND_OVER_PAUSE: Duration = Duration::from_millis(5);
 /// How long the new leaseholder may take to say that it is.
 const TAKING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The follower that has come furthest, of those that vote and can be talked to.
-async fn heir(store: &Store, captain: RangeId, reached: &[NodeId]) -> Option<NodeId> {
+/// The follower that has come furthest, of those that vote and can be talked to; of those that are `keeping` leases, if one is close.
+async fn heir(store: &Store, captain: RangeId, reached: &[NodeId], keeping: &[NodeId]) -> Option<NodeId> {
     let mine = store.identity().store;
     let progress = store.progress_of_crew(captain).await?;
     let follows = |replica: &&ReplicaProgress| {
         replica.store != mine && replica.role == ReplicaRole::Voter && reached.contains(&replica.store)
     };
-    progress.iter().filter(follows).max_by_key(|replica| replica.matched).map(|replica| replica.store)
+    let best = progress
+        .iter()
+        .filter(follows)
+        .max_by_key(|of| (of.is_close && keeping.contains(&of.store), of.matched));
+    best.map(|replica| replica.store)
 }
 
 /// Asks the node that was given the lease until it has it.
