@@ -1,5 +1,6 @@
 //! Clusters of real processes, as their users see them.
 
+mod crews;
 mod departure;
 mod process;
 

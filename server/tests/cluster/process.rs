@@ -16,6 +16,8 @@ pub struct Node {
     pub rpc: u16,
     /// Its certificates, if it has any.
     pub certs: Option<PathBuf>,
+    /// Its `--locality`, if it has one.
+    locality: Option<&'static str>,
     /// What it prints.
     lines: mpsc::Receiver<String>,
 }
@@ -67,7 +69,16 @@ impl Node {
     /// The same with certificates.
     pub fn launch_with(store: &Path, sql: u16, rpc: u16, join: &[u16], certs: Option<PathBuf>) -> Node {
         let lines = mpsc::channel().1;
-        let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs, lines };
+        let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs, locality: None, lines };
+        node.relaunch(join);
+        node
+    }
+
+    /// Starts a node that is told where it is, on ports that are free.
+    pub fn launch_in(store: &Path, locality: &'static str, join: &[u16]) -> Node {
+        let (sql, rpc, lines) = (free_port(), free_port(), mpsc::channel().1);
+        let locality = Some(locality);
+        let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs: None, locality, lines };
         node.relaunch(join);
         node
     }
@@ -81,6 +92,9 @@ impl Node {
         command.args(["--replace-after", "2s"]);
         if let Some(certs) = &self.certs {
             command.arg("--certs-dir").arg(certs);
+        }
+        if let Some(locality) = self.locality {
+            command.args(["--locality", locality]);
         }
         if !join.is_empty() {
             let addresses: Vec<String> = join.iter().map(|port| format!("127.0.0.1:{port}")).collect();

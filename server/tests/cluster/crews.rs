@@ -1,0 +1,305 @@
+//! Ranges that different nodes lead.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinHandle;
+use tokio_postgres::Client;
+
+use crate::process::{self, Cluster, Node, Row, connect, free_port, run};
+
+const ACCOUNTS: i32 = 30;
+
+/// Accounts 0 to 9 go with the catalog, at node 1; nodes 2 and 3 lead ten each.
+async fn open_bank(node: &Node) -> Client {
+    let client = node.connect().await;
+    for sql in [
+        "CREATE TABLE accounts (id int PRIMARY KEY, balance int NOT NULL)",
+        "CREATE INDEX by_balance ON accounts (balance)",
+        "INSERT INTO accounts SELECT g, 100 FROM generate_series(0, 29) g",
+        "ALTER TABLE accounts SPLIT AT VALUES (10), (20) APART",
+        "CREATE TABLE transfers (id int PRIMARY KEY, account int REFERENCES accounts)",
+    ] {
+        client.batch_execute(sql).await.unwrap();
+    }
+    for ((range, ..), node) in ranges(&client, "accounts").await.into_iter().zip(1..) {
+        client.batch_execute(&format!("ALTER RANGE {range} RELOCATE LEASE TO {node}")).await.unwrap();
+    }
+    assert_eq!(holders(&client).await, [1, 2, 3]);
+    client
+}
+
+/// A table's ranges, with their crews and leaseholders.
+async fn ranges(client: &Client, table: &str) -> Vec<(i64, i64, i64)> {
+    let rows = client.query(&format!("SHOW RANGES FROM TABLE {table}"), &[]).await.unwrap();
+    let holder = |row: &tokio_postgres::Row| row.get::<_, Option<i64>>("lease_holder").unwrap_or(0);
+    rows.iter().map(|row| (row.get("range_id"), row.get("crew"), holder(row))).collect()
+}
+
+async fn holders(client: &Client) -> Vec<i64> {
+    ranges(client, "accounts").await.into_iter().map(|(.., holder)| holder).collect()
+}
+
+/// The SQLSTATE that a statement fails with; empty: it does not.
+async fn state(client: &Client, sql: &str) -> String {
+    let Err(error) = client.batch_execute(sql).await else { return String::new() };
+    error.code().unwrap_or_else(|| panic!("{sql}: {error}")).code().to_owned()
+}
+
+async fn number(client: &Client, sql: &str) -> i64 {
+    client.query_one(sql, &[]).await.unwrap_or_else(|error| panic!("{sql}: {error:?}")).get(0)
+}
+
+/// Starts nodes one after the other, so that they are numbered in that order.
+fn cluster_of(root: &std::path::Path, localities: &[&'static str]) -> Cluster {
+    let mut cluster = Cluster { nodes: Vec::new() };
+    for locality in localities {
+        join(&mut cluster, root, locality);
+    }
+    cluster.until(|rows| rows.iter().filter(|row| row.replica == "voter").count() == 3);
+    cluster
+}
+
+fn join(cluster: &mut Cluster, root: &std::path::Path, locality: &'static str) {
+    let others: Vec<u16> = cluster.nodes.iter().map(|node| node.rpc).collect();
+    let node = Node::launch_in(&root.join(format!("n{}", others.len())), locality, &others);
+    node.serves();
+    cluster.nodes.push(node);
+}
+
+fn roles(rows: &[Row]) -> Vec<&str> {
+    rows.iter().map(|row| &*row.replica).collect()
+}
+
+/// Clients that move money between crews, and look at the sum.
+struct Tellers {
+    is_over: Arc<AtomicBool>,
+    done: Arc<AtomicI32>,
+    /// Each gives the transfers that were acknowledged, and those that were refused.
+    tasks: Vec<JoinHandle<[Vec<i32>; 2]>>,
+}
+
+impl Tellers {
+    async fn begin(nodes: &[&Node]) -> Tellers {
+        let mut tellers = Tellers { is_over: Arc::default(), done: Arc::default(), tasks: Vec::new() };
+        for (node, teller) in nodes.iter().zip(0..) {
+            let (is_over, done) = (Arc::clone(&tellers.is_over), Arc::clone(&tellers.done));
+            tellers.tasks.push(tokio::spawn(work(node.connect().await, teller, is_over, done)));
+        }
+        tellers.go_on().await;
+        tellers
+    }
+
+    /// Waits for some more transfers.
+    async fn go_on(&self) {
+        let (wanted, begun) = (self.done.load(Ordering::SeqCst) + 20, Instant::now());
+        while self.done.load(Ordering::SeqCst) < wanted {
+            assert!(begun.elapsed() < Duration::from_secs(20), "the bank stands still");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// All money is there, and the transfers are as they were answered.
+    async fn end(self, node: &Node) {
+        self.go_on().await;
+        self.is_over.store(true, Ordering::SeqCst);
+        let mut answered = Vec::new();
+        for task in self.tasks {
+            answered.push(task.await.unwrap());
+        }
+        let client = node.connect().await;
+        assert_eq!(number(&client, "SELECT sum(balance) FROM accounts").await, 3_000);
+        let rows = client.query("SELECT id FROM transfers", &[]).await.unwrap();
+        let there: Vec<i32> = rows.iter().map(|row| row.get(0)).collect();
+        for [acknowledged, refused] in answered {
+            assert_eq!(acknowledged.iter().find(|id| !there.contains(id)), None, "it is lost");
+            assert_eq!(refused.iter().find(|id| there.contains(id)), None, "it was refused");
+        }
+    }
+}
+
+async fn work(client: Client, teller: i32, is_over: Arc<AtomicBool>, done: Arc<AtomicI32>) -> [Vec<i32>; 2] {
+    let (mut acknowledged, mut refused) = (Vec::new(), Vec::new());
+    let mut id = teller * 1_000_000;
+    while !is_over.load(Ordering::SeqCst) {
+        id += 1;
+        let from = id * 7 % ACCOUNTS;
+        let to = (from + 10 + id % 11) % ACCOUNTS;
+        let transfer = format!(
+            "UPDATE accounts SET balance = balance - 3 WHERE id = {from};
+             UPDATE accounts SET balance = balance + 3 WHERE id = {to}; INSERT INTO transfers VALUES ({id}, {to})"
+        );
+        match client.batch_execute(&transfer).await.as_ref().map_err(|error| error.code().map(|code| code.code())) {
+            Ok(()) => {
+                acknowledged.push(id);
+                done.fetch_add(1, Ordering::SeqCst);
+            }
+            Err(Some("40001" | "40P01")) => refused.push(id),
+            // Its node has died.
+            Err(None) => break,
+            Err(Some(other)) => panic!("transfer {id} fails with {other}"),
+        }
+        if let Ok(row) = client.query_one("SELECT sum(balance) FROM accounts", &[]).await {
+            assert_eq!(row.get::<_, i64>(0), 3_000);
+        }
+    }
+    [acknowledged, refused]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_go_where_they_are_told_and_leave_nodes_that_end() {
+    let root = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_of(root.path(), &["z=a", "z=b", "z=c"]);
+    let client = open_bank(&cluster.nodes[1]).await;
+    cluster.until(|rows| rows.iter().all(|row| row.lease == "1" && row.replica == "voter"));
+    let accounts = ranges(&client, "accounts").await;
+    assert!(accounts.iter().all(|(range, crew, _)| range == crew), "{accounts:?}");
+    assert_eq!(number(&client, "SELECT count(DISTINCT crew) FROM cairn_internal.ranges").await, 3);
+    let (_, crew, holder) = ranges(&client, "transfers").await[0];
+    assert_eq!((crew, holder), (1, 1), "a later table goes with the catalog");
+    client.batch_execute("ALTER TABLE accounts SPLIT AT VALUES (20) APART").await.unwrap();
+    assert_eq!(ranges(&client, "accounts").await, accounts, "it is so already");
+
+    let relocate = |at: usize, node: i64| format!("ALTER RANGE {} RELOCATE LEASE TO {node}", accounts[at].0);
+    assert_eq!(state(&client, &relocate(1, 4)).await, "55000");
+    client.batch_execute("CREATE ROLE ann; SET ROLE ann").await.unwrap();
+    assert_eq!(state(&client, "ALTER TABLE accounts SPLIT AT VALUES (5) APART").await, "42501");
+    assert_eq!(state(&client, &relocate(1, 3)).await, "42501");
+    client.batch_execute("RESET ROLE; ALTER TABLE accounts OWNER TO ann; SET ROLE ann").await.unwrap();
+    assert_eq!(state(&client, &relocate(0, 3)).await, "42501", "the catalog is not hers");
+    assert_eq!(state(&client, &relocate(1, 3)).await, "");
+    client.batch_execute("RESET ROLE").await.unwrap();
+    assert_eq!(holders(&client).await, [1, 3, 3]);
+
+    // What goes over all of a table.
+    client.batch_execute("BEGIN; SELECT FROM accounts WHERE id IN (5, 15, 25) FOR UPDATE").await.unwrap();
+    let other = cluster.nodes[0].connect().await;
+    assert_eq!(number(&other, "SELECT count(*) FROM pg_locks WHERE locktype = 'tuple'").await, 3);
+    assert_eq!(number(&other, "SELECT count(*) FROM (SELECT FROM accounts FOR UPDATE SKIP LOCKED) s").await, 27);
+    for sql in ["COMMIT", "CREATE UNIQUE INDEX CONCURRENTLY ON accounts (balance, id)", "VACUUM ANALYZE accounts"] {
+        client.batch_execute(sql).await.unwrap();
+    }
+
+    let host = cluster.nodes[1].rpc_address();
+    let tellers = Tellers::begin(&[&cluster.nodes[1]]).await;
+    let (success, said, error) = run(&["node", "drain", "--host", &host, "3"]);
+    assert!(success && said.contains("is drained"), "{said}{error}");
+    tellers.go_on().await;
+    assert!(!holders(&client).await.contains(&3));
+    for at in 0..3 {
+        assert_eq!(state(&client, &relocate(at, 1)).await, "");
+    }
+    let handed = |node: &Node| node.log().matches("the lease is handed over").count();
+    let before = handed(&cluster.nodes[0]);
+    drop(other);
+    cluster.nodes[0].stop();
+    assert_eq!(handed(&cluster.nodes[0]) - before, 3);
+    tellers.end(&cluster.nodes[1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bank_over_three_crews_loses_nothing_when_nodes_are_killed() {
+    let root = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_of(root.path(), &["z=a", "z=b", "z=c"]);
+    open_bank(&cluster.nodes[0]).await;
+    let tellers = Tellers::begin(&cluster.nodes.iter().collect::<Vec<_>>()).await;
+    cluster.nodes[1].kill();
+    tellers.go_on().await;
+
+    // What it leaves is in the midst of commits, and not damaged.
+    let store = cluster.nodes[1].store.to_str().unwrap().to_owned();
+    let (success, said, error) = run(&["debug", "check", &store]);
+    assert!(success && said.contains("in 3 crews"), "{said}{error}");
+    let sql = free_port();
+    let mut command = process::cairn(&["debug", "open", "--sql-addr", &format!("127.0.0.1:{sql}"), &store]);
+    let mut child = command.stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let lines = std::io::BufRead::lines(std::io::BufReader::new(child.stdout.take().unwrap()));
+    let said: String = lines.map(Result::unwrap).take(4).collect();
+    let looked = async {
+        let looking = connect(sql).await?;
+        let counts = "SELECT count(*), (SELECT count(DISTINCT crew) FROM cairn_internal.ranges) FROM accounts";
+        looking.query_one(counts, &[]).await.map(|row| (row.get::<_, i64>(0), row.get::<_, i64>(1)))
+    };
+    let looked = looked.await;
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(said.contains("some ranges may have their part"), "{said}");
+    assert_eq!(looked.unwrap(), (30, 3));
+
+    cluster.nodes[1].relaunch(&[]);
+    cluster.nodes[1].serves();
+    tellers.go_on().await;
+    // The one with the catalog.
+    cluster.nodes[0].kill();
+    tellers.end(&cluster.nodes[1]).await;
+}
+
+/// Each of two sessions has a row that its own node leads, or a lock of the catalog's node, and wants what the other one has.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deadlock_between_nodes_is_broken_within_a_fifth_of_a_second() {
+    let root = tempfile::tempdir().unwrap();
+    let cluster = cluster_of(root.path(), &["z=a", "z=b", "z=c"]);
+    open_bank(&cluster.nodes[0]).await;
+    let clients = [cluster.nodes[1].connect().await, cluster.nodes[2].connect().await];
+    let row = "SELECT FROM accounts WHERE id = 15 FOR UPDATE";
+    let others = [
+        "SELECT FROM accounts WHERE id = 25 FOR UPDATE",
+        "SELECT pg_advisory_xact_lock(7)",
+        "LOCK TABLE transfers",
+    ];
+    for other in others {
+        let mut fastest = Duration::MAX;
+        // Either closes the circle, when the other one has waited for a while.
+        for closes in 0..2 {
+            let (first, second) = (&clients[1 - closes], &clients[closes]);
+            first.batch_execute(&format!("BEGIN; {row}")).await.unwrap();
+            second.batch_execute(&format!("BEGIN; {other}")).await.unwrap();
+            let wants = async |client: &Client, sql: &str, after: Duration| {
+                tokio::time::sleep(after).await;
+                let begun = Instant::now();
+                let state = state(client, sql).await;
+                let took = begun.elapsed();
+                client.batch_execute("ROLLBACK").await.unwrap();
+                (state, took)
+            };
+            let ((one, _), (another, took)) =
+                tokio::join!(wants(first, other, Duration::ZERO), wants(second, row, Duration::from_millis(400)));
+            assert_eq!(one + &another, "40P01", "{other}");
+            println!("{other}: {took:?}");
+            fastest = fastest.min(took);
+        }
+        // Of a machine that has other things to do. That it holds for both is simulated, in cairn-txn.
+        assert!(fastest <= Duration::from_millis(200), "{other}: {fastest:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn votes_move_in_all_crews_when_nodes_come_die_and_leave() {
+    let root = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_of(root.path(), &["z=a", "z=b", "z=b"]);
+    open_bank(&cluster.nodes[0]).await;
+    let tellers = Tellers::begin(&[&cluster.nodes[0]]).await;
+
+    join(&mut cluster, root.path(), "z=c");
+    let new = cluster.nodes[3].connect().await;
+    assert_eq!(number(&new, "SELECT count(*) FROM accounts").await, 30);
+    cluster.until(|rows| roles(rows) == ["voter", "voter", "learner", "voter"]);
+    let table = cluster.nodes[0].ask(&["node", "status"]).unwrap();
+    assert!(table.trim_end().ends_with("z=c"), "{table}");
+    tellers.go_on().await;
+
+    cluster.nodes[1].kill();
+    cluster.until(|rows| roles(rows) == ["voter", "-", "voter", "voter"]);
+    tellers.go_on().await;
+
+    join(&mut cluster, root.path(), "z=b");
+    for (range, ..) in &ranges(&new, "accounts").await[1..] {
+        new.batch_execute(&format!("ALTER RANGE {range} RELOCATE LEASE TO 3")).await.unwrap();
+    }
+    let (success, said, error) = run(&["node", "decommission", "--host", &cluster.nodes[0].rpc_address(), "3"]);
+    assert!(success && said.contains("node 3: decommissioned"), "{said}{error}");
+    assert!(cluster.nodes[2].ends());
+    cluster.until(|rows| roles(rows) == ["voter", "-", "-", "voter", "voter"]);
+    tellers.end(&cluster.nodes[4]).await;
+}
