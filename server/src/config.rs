@@ -110,7 +110,8 @@ impl TryFrom<String> for Locality {
 /// Reads a locality.
 pub fn parse_locality(text: &str) -> Result<Locality, String> {
     let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_graphic() && c != '=');
-    let is_tier = |tier: &str| tier.split_once('=').is_some_and(|(key, value)| is_word(key) && is_word(value));
+    let is_tier =
+        |tier: &str| tier.split_once('=').is_some_and(|(key, value)| is_word(key) && is_word(value));
     if text.split(',').all(is_tier) {
         Ok(Locality(text.to_owned()))
     } else {

@@ -159,7 +159,8 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
     let engine = stopped.as_ref().map_or(&engine as &dyn Engine, |stopped| &*stopped.engine);
     let mut found = Vec::new();
     let replicas = stopped.as_ref().map(|stopped| log_reader::replicas(Arc::clone(&stopped.log), engine));
-    let replicas = replicas.transpose().map_err(|error| store_error(store, &error.into()))?.unwrap_or_default();
+    let replicas =
+        replicas.transpose().map_err(|error| store_error(store, &error.into()))?.unwrap_or_default();
     let unsure = Cell::new(0_u64);
     let counted = |keys: [&[u8]; 2]| -> cairn_kv::Result<bool> {
         let may = may_lag(engine, &replicas, keys)?;

@@ -190,14 +190,8 @@ impl Node {
 
         let registry = Registry::new(config.max_connections, Arc::new(SystemRng));
         let clients = Arc::clone(&registry);
-        let (place, told) = Place::new(
-            file,
-            rpc_address.clone(),
-            sql_address,
-            links.clone(),
-            clients,
-            config,
-        );
+        let (place, told) =
+            Place::new(file, rpc_address.clone(), sql_address, links.clone(), clients, config);
         let rpc_thread = OwnThread::start()?;
         let transport = {
             let _entered = rpc_thread.enter();

@@ -119,7 +119,8 @@ impl StoppedNode {
             // What one of them lacks is told of all.
             Ok((store, replicas.len(), replicas.into_values().min_by_key(ReplicaInfo::complete_until)))
         });
-        let (store, ranges, replica) = opened.await.map_err(|_| Error::new("opening the store panicked"))??;
+        let (store, ranges, replica) =
+            opened.await.map_err(|_| Error::new("opening the store panicked"))??;
         let path = store.path().to_owned();
         let Some(replica) = replica.filter(|_| store.stopped.has_replica) else {
             return Err(Error::new(format!(
@@ -233,7 +234,9 @@ fn notice(replica: &ReplicaInfo, ranges: usize) -> SqlError {
     };
     if ranges > 1 {
         // Their logs are in no order to one another.
-        return what(format!("It has {ranges} ranges. {until} Of such a transaction some ranges may have their part."));
+        return what(format!(
+            "It has {ranges} ranges. {until} Of such a transaction some ranges may have their part."
+        ));
     }
     let unknown = match replica.log.last.saturating_sub(index) {
         0 => String::new(),

@@ -181,7 +181,8 @@ fn departure(leaving: &NodeStatus, nodes: &[NodeStatus]) -> (bool, String) {
     };
     let lease = if leaving.has_lease { ", with the lease" } else { "" };
     let stays = |node: u64| nodes.iter().any(|status| status.peer.node == node && !status.peer.is_leaving);
-    let mut others = nodes.iter().flat_map(|node| &node.replicas).filter(|other| other.captain == replica.captain);
+    let mut others =
+        nodes.iter().flat_map(|node| &node.replicas).filter(|other| other.captain == replica.captain);
     let next = others.find(|other| other.role == status::LEARNER && stays(other.node));
     let waits = match next {
         Some(next) if replica.role == status::VOTER && next.needs_snapshot => {

@@ -76,8 +76,7 @@ impl admin_server::Admin for Service {
             return Err(Status::unavailable("it waits itself, until `cairn init` has it begin"));
         };
         let Some(opened) = place.opened() else { return Err(Status::unavailable("it is starting up")) };
-        let admitted =
-            registry::admit(&opened.db, request);
+        let admitted = registry::admit(&opened.db, request);
         let node = admitted.await.map_err(|error| Status::unavailable(error.message().to_owned()))?;
         place.changed.notify_one();
         let members = registry::members(&opened.db);

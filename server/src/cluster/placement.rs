@@ -155,7 +155,8 @@ impl Nodes<'_> {
     fn farther_apart(&self, voters: &[NodeId], spares: &BTreeSet<NodeId>) -> Option<Vec<NodeId>> {
         let exchanges = voters.iter().flat_map(|goes| {
             spares.iter().map(move |comes| {
-                let next: Vec<NodeId> = voters.iter().map(|node| *if node == goes { comes } else { node }).collect();
+                let next: Vec<NodeId> =
+                    voters.iter().map(|node| *if node == goes { comes } else { node }).collect();
                 (self.closeness(&next), Reverse(*goes), *comes, next)
             })
         });
@@ -317,7 +318,8 @@ mod tests {
         let absences = given_up(given_up_nodes);
         for _ in 0..10 {
             let role = |node| if voters.contains(&node) { Voter } else { Learner };
-            let replicas: Vec<_> = members.iter().map(|peer| replica(peer.node, role(peer.node), true)).collect();
+            let replicas: Vec<_> =
+                members.iter().map(|peer| replica(peer.node, role(peer.node), true)).collect();
             let Some(better) = (Nodes { members, absences: &absences }).better_voters(&replicas) else {
                 voters.sort_unstable();
                 return voters;
@@ -340,7 +342,8 @@ mod tests {
         let unknown = located(&["z=a", "", "z=b", "z=c"]);
         assert_eq!(settle(&unknown, &[], vec![1, 2, 3]), [1, 3, 4]);
         let absences = given_up(&[]);
-        let lagging = [(1, Voter), (2, Voter), (3, Voter), (5, Learner)].map(|(node, role)| replica(node, role, node != 3));
+        let lagging = [(1, Voter), (2, Voter), (3, Voter), (5, Learner)]
+            .map(|(node, role)| replica(node, role, node != 3));
         assert_eq!(Nodes { members: &zones, absences: &absences }.better_voters(&lagging), None);
     }
 
@@ -354,7 +357,8 @@ mod tests {
             let voters = settle(&members, &[], if seed % 2 == 0 { vec![1] } else { vec![1, 2, 3] });
             let nodes = Nodes { members: &members, absences: &given_up(&[]) };
             for number in 0..count.pow(3) {
-                let others = [number % count, number / count % count, number / count / count].map(|at| at + 1);
+                let others =
+                    [number % count, number / count % count, number / count / count].map(|at| at + 1);
                 assert!(nodes.closeness(&voters) <= nodes.closeness(&others), "seed {seed}: {others:?}");
             }
         }

@@ -76,7 +76,8 @@ impl Keeper {
     /// Whether a node has a vote in another crew than this captain's, as far as is applied here.
     fn votes_elsewhere(&self, captain: RangeId, node: NodeId) -> bool {
         let ranges = self.store.ranges();
-        let mut replicas = ranges.iter().filter(|range| range.captain() != captain).flat_map(|range| &range.replicas);
+        let mut replicas =
+            ranges.iter().filter(|range| range.captain() != captain).flat_map(|range| &range.replicas);
         replicas.any(|replica| replica.store == node && replica.role() != ReplicaRole::Learner)
     }
 
@@ -143,7 +144,9 @@ impl Keeper {
         let keeping = keeping(others);
         let crew = |captain: &RangeId| {
             let descriptor = store.descriptor(*captain)?;
-            let heirs = voters_of(&descriptor).into_iter().filter(|node| nodes.is_heir(*node) && (*node == store.identity().store || keeping.contains(node)));
+            let heirs = voters_of(&descriptor).into_iter().filter(|node| {
+                nodes.is_heir(*node) && (*node == store.identity().store || keeping.contains(node))
+            });
             let load = rates.get(captain).or_else(|| elsewhere.get(captain)).copied().unwrap_or(0);
             Some(Crew {
                 captain: *captain,

@@ -130,7 +130,12 @@ async fn work(client: Client, teller: i32, is_over: Arc<AtomicBool>, done: Arc<A
             "UPDATE accounts SET balance = balance - 3 WHERE id = {from};
              UPDATE accounts SET balance = balance + 3 WHERE id = {to}; INSERT INTO transfers VALUES ({id}, {to})"
         );
-        match client.batch_execute(&transfer).await.as_ref().map_err(|error| error.code().map(|code| code.code())) {
+        match client
+            .batch_execute(&transfer)
+            .await
+            .as_ref()
+            .map_err(|error| error.code().map(|code| code.code()))
+        {
             Ok(()) => {
                 acknowledged.push(id);
                 done.fetch_add(1, Ordering::SeqCst);
@@ -175,9 +180,15 @@ async fn leases_go_where_they_are_told_and_leave_nodes_that_end() {
     // What goes over all of a table.
     client.batch_execute("BEGIN; SELECT FROM accounts WHERE id IN (5, 15, 25) FOR UPDATE").await.unwrap();
     let other = cluster.nodes[0].connect().await;
-    assert_eq!(number(&other, "SELECT count(*) FROM pg_locks WHERE locktype = 'tuple'").await, 3);
-    assert_eq!(number(&other, "SELECT count(*) FROM (SELECT FROM accounts FOR UPDATE SKIP LOCKED) s").await, 27);
-    for sql in ["COMMIT", "CREATE UNIQUE INDEX CONCURRENTLY ON accounts (balance, id)", "VACUUM ANALYZE accounts"] {
+    let with_rows = "SELECT count(*) FROM pg_locks WHERE locktype = 'transactionid'";
+    assert_eq!(number(&other, with_rows).await, 1);
+    assert_eq!(
+        number(&other, "SELECT count(*) FROM (SELECT FROM accounts FOR UPDATE SKIP LOCKED) s").await,
+        27
+    );
+    for sql in
+        ["COMMIT", "CREATE UNIQUE INDEX CONCURRENTLY ON accounts (balance, id)", "VACUUM ANALYZE accounts"]
+    {
         client.batch_execute(sql).await.unwrap();
     }
 
@@ -218,7 +229,8 @@ async fn a_bank_over_three_crews_loses_nothing_when_nodes_are_killed() {
     let said: String = lines.map(Result::unwrap).take(4).collect();
     let looked = async {
         let looking = connect(sql).await?;
-        let counts = "SELECT count(*), (SELECT count(DISTINCT crew) FROM cairn_internal.ranges) FROM accounts";
+        let counts =
+            "SELECT count(*), (SELECT count(DISTINCT crew) FROM cairn_internal.ranges) FROM accounts";
         looking.query_one(counts, &[]).await.map(|row| (row.get::<_, i64>(0), row.get::<_, i64>(1)))
     };
     let looked = looked.await;
@@ -263,8 +275,10 @@ async fn a_deadlock_between_nodes_is_broken_within_a_fifth_of_a_second() {
                 client.batch_execute("ROLLBACK").await.unwrap();
                 (state, took)
             };
-            let ((one, _), (another, took)) =
-                tokio::join!(wants(first, other, Duration::ZERO), wants(second, row, Duration::from_millis(400)));
+            let ((one, _), (another, took)) = tokio::join!(
+                wants(first, other, Duration::ZERO),
+                wants(second, row, Duration::from_millis(400))
+            );
             assert_eq!(one + &another, "40P01", "{other}");
             println!("{other}: {took:?}");
             fastest = fastest.min(took);
@@ -297,7 +311,8 @@ async fn votes_move_in_all_crews_when_nodes_come_die_and_leave() {
     for (range, ..) in &ranges(&new, "accounts").await[1..] {
         new.batch_execute(&format!("ALTER RANGE {range} RELOCATE LEASE TO 3")).await.unwrap();
     }
-    let (success, said, error) = run(&["node", "decommission", "--host", &cluster.nodes[0].rpc_address(), "3"]);
+    let (success, said, error) =
+        run(&["node", "decommission", "--host", &cluster.nodes[0].rpc_address(), "3"]);
     assert!(success && said.contains("node 3: decommissioned"), "{said}{error}");
     assert!(cluster.nodes[2].ends());
     cluster.until(|rows| roles(rows) == ["voter", "-", "-", "voter", "voter"]);

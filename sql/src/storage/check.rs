@@ -38,7 +38,11 @@ pub type MayLag<'a> = dyn Fn([&[u8]; 2]) -> Result<bool> + 'a;
 
 /// Checks all tables: each row decodes and has its entry in each index, each entry its row. What
 /// is wrong goes to `problem`, with family and key.
-pub fn check_tables(engine: &dyn Engine, may_lag: &MayLag<'_>, problem: &mut dyn FnMut(String)) -> Result<Vec<TableCheck>> {
+pub fn check_tables(
+    engine: &dyn Engine,
+    may_lag: &MayLag<'_>,
+    problem: &mut dyn FnMut(String),
+) -> Result<Vec<TableCheck>> {
     let mut tables = Vec::new();
     let (start, end) = (key::index_prefix(ids::DESCRIPTORS), key::index_end(ids::DESCRIPTORS));
     let mut catalog = Catalog::default();
@@ -144,7 +148,10 @@ pub fn check_table(
             }
             for (entry, value) in index.entries(&row, primary_key).map_err(corruption)? {
                 let there = newest(engine, &entry)?;
-                if there.as_deref() == Some(&value[..]) || locked.has(&[row_key, &entry])? || may_lag([row_key, &entry])? {
+                if there.as_deref() == Some(&value[..])
+                    || locked.has(&[row_key, &entry])?
+                    || may_lag([row_key, &entry])?
+                {
                     continue;
                 }
                 let what = match there {

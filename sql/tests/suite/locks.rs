@@ -465,7 +465,9 @@ fn an_index_is_filled_while_its_table_changes() {
             let invalid = "SELECT count(*) FROM pg_index WHERE NOT indisvalid";
             assert_eq!(sql(&mut client, invalid).await, [[1]], "as in PostgreSQL it stays, and is not used");
             sql(&mut client, "DROP INDEX again").await;
-            let checked = check_tables(&**nodes[0].db().store().engine(), &|_| Ok(false), &mut |problem| panic!("{problem}"));
+            let checked = check_tables(&**nodes[0].db().store().engine(), &|_| Ok(false), &mut |problem| {
+                panic!("{problem}")
+            });
             let checked = checked.expect("reads");
             let table = checked.iter().find(|table| table.name == "t").expect("it is there");
             assert!(table.rows > 1_000 && table.entries == 2 * table.rows, "{table:?}");

@@ -85,17 +85,18 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ];
                 VIEW.set(&mut row, &cells);
             }
+            // A transaction goes by its session here: each leaseholder has a number of its own for it.
             _ if lock.granted => {
-                if !with_rows.insert(lock.who.owner) {
+                if !with_rows.insert(lock.who.session) {
                     continue;
                 }
                 let mode = text(LockStrength::Exclusive.name());
-                VIEW.set(&mut row, &[("transactionid", oid(lock.who.owner as u32)), ("mode", mode)]);
+                VIEW.set(&mut row, &[("transactionid", oid(lock.who.session as u32)), ("mode", mode)]);
             }
             _ => {
                 let Some(blocker) = LockEntry::blockers(&locks, position).last() else { continue };
                 let mode = text(LockStrength::Share.name());
-                VIEW.set(&mut row, &[("transactionid", oid(blocker.who.owner as u32)), ("mode", mode)]);
+                VIEW.set(&mut row, &[("transactionid", oid(blocker.who.session as u32)), ("mode", mode)]);
             }
         }
         rows.push(row);
