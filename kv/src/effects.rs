@@ -12,6 +12,7 @@ use hashbrown::HashMap;
 use prost::Message;
 
 use crate::engine::{Ascending, Cf, Engine, Take, WriteBatch, WriteOp};
+use crate::growth::Growth;
 use crate::mvcc::{self, SeqNum, Strength, TxnId, block};
 use crate::thresholds::{self, Thresholds};
 use crate::version::{self, escape, in_span};
@@ -281,6 +282,7 @@ pub struct Applier<'a> {
     thresholds: BTreeMap<Bytes, Thresholds>,
     /// Rows that resolution has put into tables.
     loaded: usize,
+    growth: Growth,
     scratch: Vec<u8>,
 }
 
@@ -335,6 +337,7 @@ impl<'a> Applier<'a> {
             cleared_locks: Vec::new(),
             thresholds: BTreeMap::new(),
             loaded: 0,
+            growth: Growth::default(),
             scratch: Vec::new(),
         }
     }
@@ -347,6 +350,11 @@ impl<'a> Applier<'a> {
     /// Rows that are in the engine already, apart from the batch: after a crash they are looked at again.
     pub fn loaded(&self) -> usize {
         self.loaded
+    }
+
+    /// What the effects so far do to the size of all rows.
+    pub fn growth(&self) -> Growth {
+        self.growth
     }
 
     /// The batch, to be written before the engine is read again.
@@ -367,6 +375,7 @@ impl<'a> Applier<'a> {
             };
             let ts = Timestamp(write.ts);
             self.supersede(&write.key, ts, newest)?;
+            self.growth.gains(&write.key, write.value.as_deref());
             self.batch.put(Cf::Data, write.key.clone(), version::encode(ts, write.value.as_deref()));
         }
         for write in &effects.locks {
@@ -391,9 +400,11 @@ impl<'a> Applier<'a> {
         }
         for span in &effects.clears {
             self.clear(span)?;
+            self.growth.has_cleared = true;
         }
         for load in &effects.loads {
             self.load(load)?;
+            self.growth.bytes += load.entries.len() as i64;
         }
         Ok(())
     }
@@ -457,6 +468,7 @@ impl<'a> Applier<'a> {
                 debug_assert!(self.is_newest(key, Some(known))?, "what is superseded is the newest version");
                 check_above(key, ts, Timestamp(known.ts));
                 if let Some(value) = &known.value {
+                    self.growth.loses(key, value);
                     let history_key = version::history_key(key, Timestamp(known.ts));
                     self.batch.put(Cf::History, history_key, version::encode(ts, Some(value)));
                 }
@@ -469,6 +481,7 @@ impl<'a> Applier<'a> {
             let header = version::header(key, &old)?;
             check_above(key, ts, header.ts);
             if !header.tombstone {
+                self.growth.loses(key, &old[version::HEADER_LEN..]);
                 version::supersede(&mut old, ts);
                 let history_key = version::history_key(key, header.ts);
                 self.batch.put(Cf::History, history_key, Bytes::copy_from_slice(&old));
@@ -550,6 +563,9 @@ impl<'a> Applier<'a> {
     ) -> Result<()> {
         let intents = intended(locks, commit_ts, ignored)?;
         let (Some(first), Some(last)) = (intents.first(), intents.last()) else { return Ok(()) };
+        for intent in &intents {
+            self.growth.gains(&intent.key, intent.value.as_deref());
+        }
         if self.load_intents(&intents, commit_ts)? {
             return Ok(());
         }

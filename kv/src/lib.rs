@@ -13,6 +13,7 @@ pub mod encoding;
 pub mod engine;
 pub mod error;
 pub mod gc;
+pub mod growth;
 pub mod hlc;
 pub mod local_keys;
 pub mod mvcc;

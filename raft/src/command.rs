@@ -5,10 +5,10 @@
 //! | bytes | what |
 //! |---|---|
 //! | 0 | format version |
-//! | 1 | kind: command, lease, descriptor, split or merge |
+//! | 1 | kind: command, lease, descriptor, split, merge or mark |
 //! | 2–9 | sequence of the lease under which it was evaluated |
 //! | 10–17 | lease index: rises from command to command of a lease |
-//! | 18– | body: [`Effects`], [`LeaseGrant`], [`RangeDescriptor`], [`Split`] or [`Merge`], protocol buffers |
+//! | 18– | body: [`Effects`], [`LeaseGrant`], [`RangeDescriptor`], [`Split`], [`Merge`] or [`Mark`], protocol buffers |
 //!
 //! A descriptor is the context of a change of Raft's configuration, which is what stands in the entry.
 //! The empty payload is raft-rs's own, at the start of a term.
@@ -30,8 +30,11 @@ pub const PAYLOAD_FORMAT: u8 = 1;
 /// Format of a split that makes a crew: a binary that knows of no crews must not apply it.
 pub const CREW_PAYLOAD_FORMAT: u8 = 2;
 
-/// Format of a merge, the newest that this binary applies.
+/// Format of a merge.
 pub const MERGE_PAYLOAD_FORMAT: u8 = 3;
+
+/// Format of a mark, and of a split that nobody has asked for: the newest that this binary applies.
+pub const BOUNDARY_PAYLOAD_FORMAT: u8 = 4;
 
 /// Newest format of the values this crate keeps in `local`, save descriptors.
 pub const LOCAL_FORMAT: u32 = 1;
@@ -39,8 +42,12 @@ pub const LOCAL_FORMAT: u32 = 1;
 /// Format of the descriptor of a range with bounds: a binary that takes each range for all of the keys must not open the store.
 pub const BOUNDED_FORMAT: u32 = 2;
 
-/// Format of the descriptor of a range that goes by another lease than the first one's, the newest that this binary reads.
+/// Format of the descriptor of a range that goes by another lease than the first one's.
 pub const CREW_FORMAT: u32 = 3;
+
+/// Format of the descriptor of a range that says why it begins where it does, the newest that this binary reads. One that left that out
+/// would judge merges otherwise than the other replicas.
+pub const BOUNDARY_FORMAT: u32 = 4;
 
 const HEADER_BYTES: usize = 18;
 const KIND_COMMAND: u8 = 1;
@@ -48,6 +55,7 @@ const KIND_LEASE: u8 = 2;
 const KIND_DESCRIPTOR: u8 = 3;
 const KIND_SPLIT: u8 = 4;
 const KIND_MERGE: u8 = 5;
+const KIND_MARK: u8 = 6;
 
 /// An entry's payload, decoded.
 #[derive(Clone, Debug, PartialEq)]
@@ -73,6 +81,8 @@ pub enum Body {
     Split(Split),
     /// The range takes in the one behind it.
     Merge(Merge),
+    /// The range begins where it does for another reason.
+    Mark(Mark),
 }
 
 /// What a range is split into.
@@ -104,6 +114,28 @@ pub struct Merge {
     /// Its term.
     #[prost(uint64, tag = "4")]
     pub term: u64,
+}
+
+/// Another reason for a range's first key.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct Mark {
+    /// The reason.
+    #[prost(enumeration = "Boundary", tag = "1")]
+    pub boundary: i32,
+}
+
+/// Why a range begins where it does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Boundary {
+    /// Somebody has asked for it: it stays until somebody asks otherwise. All others go when they are of no use any more.
+    Asked = 0,
+    /// A range had grown too large.
+    Size = 1,
+    /// A range had too much to do.
+    Load = 2,
+    /// It was asked for in a span that has been cleared for good since.
+    Dropped = 3,
 }
 
 /// A new lease.
@@ -143,6 +175,9 @@ pub fn encode_split(lease_sequence: u64, lease_index: u64, split: &Split) -> Vec
     if split.right.is_captain() {
         payload[0] = CREW_PAYLOAD_FORMAT;
     }
+    if split.right.boundary() != Boundary::Asked {
+        payload[0] = BOUNDARY_PAYLOAD_FORMAT;
+    }
     set_lease_position(&mut payload, lease_sequence, lease_index);
     payload
 }
@@ -151,6 +186,14 @@ pub fn encode_split(lease_sequence: u64, lease_index: u64, split: &Split) -> Vec
 pub fn encode_merge(lease_sequence: u64, lease_index: u64, merge: &Merge) -> Vec<u8> {
     let mut payload = encode(KIND_MERGE, lease_sequence, merge);
     payload[0] = MERGE_PAYLOAD_FORMAT;
+    set_lease_position(&mut payload, lease_sequence, lease_index);
+    payload
+}
+
+/// Encodes a mark, at this place in a lease.
+pub fn encode_mark(lease_sequence: u64, lease_index: u64, mark: &Mark) -> Vec<u8> {
+    let mut payload = encode(KIND_MARK, lease_sequence, mark);
+    payload[0] = BOUNDARY_PAYLOAD_FORMAT;
     set_lease_position(&mut payload, lease_sequence, lease_index);
     payload
 }
@@ -197,6 +240,7 @@ impl Payload {
             KIND_DESCRIPTOR => Body::Descriptor(decode_descriptor(body)?),
             KIND_SPLIT => Body::Split(Split::decode(body).map_err(undecodable)?),
             KIND_MERGE => Body::Merge(Merge::decode(body).map_err(undecodable)?),
+            KIND_MARK => Body::Mark(Mark::decode(body).map_err(undecodable)?),
             kind => return Err(Error::Corruption(format!("log entry of unknown kind {kind}"))),
         };
         Ok(Payload { lease_sequence, lease_index, body })
@@ -205,8 +249,8 @@ impl Payload {
 
 fn check_header(payload: &[u8]) -> Result<()> {
     match payload.first() {
-        Some(&format) if format > MERGE_PAYLOAD_FORMAT => {
-            Err(Error::NewerFormat { found: format.into(), supported: MERGE_PAYLOAD_FORMAT.into() })
+        Some(&format) if format > BOUNDARY_PAYLOAD_FORMAT => {
+            Err(Error::NewerFormat { found: format.into(), supported: BOUNDARY_PAYLOAD_FORMAT.into() })
         }
         Some(_) if payload.len() >= HEADER_BYTES => Ok(()),
         _ => Err(Error::Corruption("log entry shorter than its header".into())),
@@ -296,6 +340,9 @@ pub struct RangeDescriptor {
     /// [`RangeDescriptor::captain`]; zero: the first range.
     #[prost(uint64, tag = "8")]
     pub crew: RangeId,
+    /// Why it begins where it does.
+    #[prost(enumeration = "Boundary", tag = "9")]
+    pub boundary: i32,
 }
 
 impl RangeDescriptor {
@@ -392,7 +439,7 @@ pub fn decode_range_state(range: RangeId, value: &[u8]) -> Result<RangeState> {
 pub fn decode_descriptor(value: &[u8]) -> Result<RangeDescriptor> {
     let descriptor = RangeDescriptor::decode(value)
         .map_err(|_| Error::Corruption("local: undecodable range descriptor".into()))?;
-    if (BOUNDED_FORMAT..=CREW_FORMAT).contains(&descriptor.format) {
+    if (BOUNDED_FORMAT..=BOUNDARY_FORMAT).contains(&descriptor.format) {
         return Ok(descriptor);
     }
     check_local_format(descriptor.format)?;

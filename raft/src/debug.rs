@@ -195,6 +195,9 @@ fn describe_payload(payload: &Payload) -> String {
                 merge.right.range, merge.index
             )
         }
+        Body::Mark(mark) => {
+            format!("{}.{} boundary: {:?}", payload.lease_sequence, payload.lease_index, mark.boundary())
+        }
         Body::Descriptor(descriptor) => {
             let replica =
                 |r: &ReplicaDescriptor| format!("{} on store {}: {:?}", r.replica, r.store, r.role());

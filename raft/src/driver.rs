@@ -24,6 +24,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use cairn_kv::effects::Effects;
+use cairn_kv::growth::Growth;
 use cairn_kv::seam::{BoxFuture, NodeId};
 use cairn_kv::thresholds::Thresholds;
 use cairn_kv::{Result, Timestamp};
@@ -32,7 +33,7 @@ use parking_lot::Mutex;
 use raft::eraftpb::{self, Entry, HardState};
 
 use crate::RangeId;
-use crate::command::RangeDescriptor;
+use crate::command::{Boundary, RangeDescriptor};
 use crate::entries::RangeLog;
 use crate::exchange::Early;
 use crate::log::Log;
@@ -70,9 +71,13 @@ pub(crate) enum Work {
     /// Change the range's replicas.
     Change { range: RangeId, change: Change, reply: Reply },
     /// Split the range before a key; `apart`: the right part gets a lease of its own, and this one, the captain's, ends.
-    Split { range: RangeId, at: Bytes, apart: Option<Lease>, reply: Reply },
-    /// Have the left range take in the right one.
-    Merge { left: RangeId, right: RangeId, reply: Reply },
+    Split { range: RangeId, at: Bytes, boundary: Boundary, apart: Option<Lease>, reply: Reply },
+    /// Have the left range take in the right one, as somebody asks for or not.
+    Merge { left: RangeId, right: RangeId, is_asked: bool, reply: Reply },
+    /// Have the range begin where it does for another reason.
+    Mark { range: RangeId, boundary: Boundary, reply: Reply },
+    /// Say how the ranges of a crew have grown: [`crate::Store::growth`].
+    Growth { captain: RangeId, found: Arc<Mutex<BTreeMap<RangeId, Growth>>>, reply: Reply },
     /// Say how far the range's replicas have come, where this store leads; `crew`: those of all that go by its lease.
     Look { range: RangeId, crew: bool, seen: Arc<Mutex<Option<Vec<ReplicaProgress>>>>, reply: Reply },
     /// Find the ranges whose thresholds are worth raising: [`crate::Store::collectable`].
@@ -104,6 +109,8 @@ impl Work {
             | Work::Change { reply, .. }
             | Work::Split { reply, .. }
             | Work::Merge { reply, .. }
+            | Work::Mark { reply, .. }
+            | Work::Growth { reply, .. }
             | Work::Look { reply, .. }
             | Work::Collectable { reply, .. }
             | Work::Close { reply, .. }
@@ -120,6 +127,8 @@ impl Work {
             | Work::Change { reply, .. }
             | Work::Split { reply, .. }
             | Work::Merge { reply, .. }
+            | Work::Mark { reply, .. }
+            | Work::Growth { reply, .. }
             | Work::Look { reply, .. }
             | Work::Collectable { reply, .. }
             | Work::Close { reply, .. }
@@ -595,10 +604,17 @@ impl Core {
                         reply.send(Err(ProposeError::Unavailable(reason)));
                     }
                 }
-                Work::Split { range, at, apart, reply } => {
-                    self.split(inner, (range, at, apart), reply, now);
+                Work::Split { range, at, boundary, apart, reply } => {
+                    self.split(inner, (range, at, boundary, apart), reply, now);
                 }
-                Work::Merge { left, right, reply } => self.merge(inner, (left, right), reply, now),
+                Work::Merge { left, right, is_asked, reply } => {
+                    self.merge(inner, (left, right, is_asked), reply, now);
+                }
+                Work::Mark { range, boundary, reply } => self.mark(inner, (range, boundary), reply, now),
+                Work::Growth { captain, found, reply } => {
+                    *found.lock() = self.takes_growth(captain);
+                    reply.send(Ok(Applied { index: 0 }));
+                }
                 Work::Look { range, crew, seen, reply } => {
                     let now = inner.now_for_liveness();
                     *seen.lock() = if crew {

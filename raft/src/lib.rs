@@ -48,6 +48,7 @@ mod together;
 mod waiter;
 
 pub use closed::Complete;
+pub use command::Boundary;
 pub use lease_changes::LeaseChanges;
 pub use metrics::StoreMetrics;
 pub use snapshot::SnapshotConfig;

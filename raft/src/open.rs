@@ -256,7 +256,7 @@ async fn write_first_state(
             .map(|&store| ReplicaDescriptor { replica: store, store, role: ReplicaRole::Voter as i32 })
             .collect(),
         next_replica: stores.iter().max().map_or(0, |store| store + 1),
-        crew: 0,
+        ..RangeDescriptor::default()
     };
     let state = RangeState { format: LOCAL_FORMAT, ..RangeState::default() };
     let mut batch = WriteBatch::default();

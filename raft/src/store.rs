@@ -9,6 +9,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::Effects;
 use cairn_kv::engine::{Cf, SharedEngine};
+use cairn_kv::growth::Growth;
 use cairn_kv::hlc::Hlc;
 use cairn_kv::local_keys;
 use cairn_kv::seam::{BoxFuture, Env, NodeId};
@@ -19,7 +20,7 @@ use prost::Message as _;
 
 use crate::closed::{Complete, Pasts};
 use crate::cluster::Cluster;
-use crate::command::{RangeDescriptor, ReplicaRole, decode_range_state, encode_command};
+use crate::command::{Boundary, RangeDescriptor, ReplicaRole, decode_range_state, encode_command};
 use crate::driver::{Core, Queue, Work};
 use crate::flush::FlushState;
 use crate::fortify::Fortification;
@@ -144,6 +145,8 @@ pub struct Faults {
     pub lead_apart: bool,
     /// Who splits a range apart goes on under the lease that stood for its keys before.
     pub keep_lease_apart: bool,
+    /// A range takes commands on while a merge is under way that ends it.
+    pub merge_unfrozen: bool,
     /// A store wants a snapshot of a range, and puts it in place, whatever other replicas have some of its keys.
     pub overlapping_snapshots: bool,
     /// A snapshot leaves the superseded versions out.
@@ -449,10 +452,38 @@ impl Store {
         self.inner.submit_all(works).await
     }
 
-    /// Splits the range that has the key `at` before it. The new one can be proposed to when this returns. For the range's
-    /// leader.
+    /// Has a range begin with the key `at`, as [asked for](Boundary::Asked), also where one does already. It can be proposed to when this
+    /// returns. For the leader of the key.
     pub async fn split(&self, at: &Bytes) -> Result<(), ProposeError> {
-        self.split_as(at, None).await
+        loop {
+            self.split_for(at, Boundary::Asked).await?;
+            // A boundary that nobody had asked for may be gone by now.
+            if self.mark(at, Boundary::Asked).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Splits the range that has the key `at` before it, for a reason. Where one begins there it stays as it is.
+    pub async fn split_for(&self, at: &Bytes, boundary: Boundary) -> Result<(), ProposeError> {
+        self.split_as(at, boundary, None).await
+    }
+
+    /// Has the range that begins with the key `at` do so for this reason from now on; false: none begins there. For its leader.
+    pub async fn mark(&self, at: &Bytes, boundary: Boundary) -> Result<bool, ProposeError> {
+        loop {
+            let found = self.ranges().find(at).filter(|found| found.start == *at).cloned();
+            let Some(found) = found else { return Ok(false) };
+            if found.boundary() == boundary {
+                return Ok(true);
+            }
+            let range = found.range;
+            match self.inner.submit(|reply| Work::Mark { range, boundary, reply }).await {
+                // Now it is so, or its bounds change.
+                Ok(_) | Err(ProposeError::Outside(_)) => self.inner.env.runtime.yield_now().await,
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Splits the range that has the key `at` before it, and has the new one led by itself from now on: by a lease of its own,
@@ -464,10 +495,10 @@ impl Store {
             let reason = "a range can be led apart only where there are other nodes";
             return Err(ProposeError::Unavailable(reason.into()));
         }
-        self.split_as(at, Some(lease)).await
+        self.split_as(at, Boundary::Asked, Some(lease)).await
     }
 
-    async fn split_as(&self, at: &Bytes, apart: Option<Lease>) -> Result<(), ProposeError> {
+    async fn split_as(&self, at: &Bytes, boundary: Boundary, apart: Option<Lease>) -> Result<(), ProposeError> {
         loop {
             let Some(found) = self.ranges().find(at).cloned() else {
                 return Err(ProposeError::Unavailable("this store has no replica of the range".into()));
@@ -478,7 +509,7 @@ impl Store {
                 return if is_done { Ok(()) } else { Err(ProposeError::Unavailable(reason())) };
             }
             let (range, at) = (found.range, at.clone());
-            match self.inner.submit(|reply| Work::Split { range, at, apart, reply }).await {
+            match self.inner.submit(|reply| Work::Split { range, at, boundary, apart, reply }).await {
                 // Now it is there, or another split was faster.
                 Ok(_) | Err(ProposeError::Outside(_)) => self.inner.env.runtime.yield_now().await,
                 Err(error) => return Err(error),
@@ -489,6 +520,15 @@ impl Store {
     /// Has the range that begins with the key `at` become a part of the one before; where none begins there, it is so. Both must go by one lease,
     /// which stays as it is. For who has that. It may be refused for a moment: while the range is written to, or one of its replicas is behind.
     pub async fn merge(&self, at: &Bytes) -> Result<(), ProposeError> {
+        self.merge_as(at, true).await
+    }
+
+    /// The same where nobody asks for it: refused if somebody has [asked for](Boundary::Asked) the range.
+    pub async fn merge_unasked(&self, at: &Bytes) -> Result<(), ProposeError> {
+        self.merge_as(at, false).await
+    }
+
+    async fn merge_as(&self, at: &Bytes, is_asked: bool) -> Result<(), ProposeError> {
         loop {
             let ranges = self.ranges();
             let Some(found) = ranges.find(at) else {
@@ -503,7 +543,7 @@ impl Store {
                 ));
             };
             let (left, right) = (before.range, found.range);
-            match self.inner.submit(|reply| Work::Merge { left, right, reply }).await {
+            match self.inner.submit(|reply| Work::Merge { left, right, is_asked, reply }).await {
                 // Now it is so, or other bounds have changed.
                 Ok(_) | Err(ProposeError::Outside(_)) => self.inner.env.runtime.yield_now().await,
                 Err(error) => return Err(error),
@@ -651,6 +691,15 @@ impl Store {
         let looked = Arc::clone(&found);
         let look = |reply| Work::Collectable { captain, lease, wanted, found: looked, reply };
         self.inner.submit(look).await?;
+        Ok(std::mem::take(&mut *found.lock()))
+    }
+
+    /// What the commands that were applied here since this was last asked have done to the sizes of a crew's ranges; those that are as they
+    /// were are left out. A range tells of those that it has taken in, too, and of keys that it has given away since.
+    pub async fn growth(&self, captain: RangeId) -> Result<BTreeMap<RangeId, Growth>, ProposeError> {
+        let found: Arc<Mutex<BTreeMap<RangeId, Growth>>> = Arc::default();
+        let looked = Arc::clone(&found);
+        self.inner.submit(|reply| Work::Growth { captain, found: looked, reply }).await?;
         Ok(std::mem::take(&mut *found.lock()))
     }
 

@@ -29,11 +29,12 @@
 //! first, and takes another when all that was proposed under it is applied, the split with it. The new captain's first lease begins
 //! above whatever was read before.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_kv::effects::Effects;
 use cairn_kv::engine::Engine;
+use cairn_kv::growth::Growth;
 use cairn_kv::seam::NodeId;
 use cairn_kv::thresholds::Thresholds;
 use cairn_kv::{Result, Timestamp};
@@ -347,6 +348,20 @@ impl Core {
             }
         }
         Ok(found)
+    }
+
+    /// How those ranges of a crew have grown that have, since this was last asked.
+    pub(crate) fn takes_growth(&mut self, captain: RangeId) -> BTreeMap<RangeId, Growth> {
+        let mut grown = BTreeMap::new();
+        let members = self.crews.iter().filter(|crew| crew.captain == captain).flat_map(|crew| &crew.members);
+        for range in members {
+            if let Some(replica) = self.replicas.get_mut(range)
+                && replica.growth != Growth::default()
+            {
+                grown.insert(*range, std::mem::take(&mut replica.growth));
+            }
+        }
+        grown
     }
 
     /// How far the stores have come with all ranges of a crew, where this one leads them: of each what is worst. Their parts

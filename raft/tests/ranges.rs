@@ -4,7 +4,7 @@ mod support;
 
 use cairn_kv::sim::SimRng;
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Faults, ProposeError};
+use cairn_raft::{Boundary, Faults, ProposeError};
 
 use support::misfortune::misfortune;
 use support::world::World;
@@ -578,6 +578,68 @@ fn a_store_that_missed_merges_gets_the_whole() {
             assert_equal(&world).await;
         });
     }
+}
+
+/// `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` look further.
+#[test]
+fn no_misfortune_among_merges_loses_a_write_or_has_two_serve() {
+    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    let (first, seeds) = (number("CAIRN_FIRST_SEED").unwrap_or(0), number("CAIRN_SEEDS").unwrap_or(40));
+    let (mut merges, mut failures) = (0, Vec::new());
+    for seed in first..first + seeds {
+        let mut world = World::of(seed, Faults::default(), if seed % 5 == 4 { 5 } else { 3 });
+        (world.splits, world.merges, world.apart) = (true, true, seed % 7 == 6);
+        if seed % 3 != 0 {
+            // Who is away for a moment needs snapshots.
+            (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
+        }
+        match misfortune(&world, false) {
+            Ok(done) => merges += u64::from(done.merges),
+            Err(what) => {
+                failures.push(what);
+                continue;
+            }
+        }
+        if (1..world.ids.len()).any(|node| ranges(&world, node) != ranges(&world, 0)) {
+            let all: Vec<_> = (0..world.ids.len()).map(|node| ranges(&world, node)).collect();
+            failures.push(format!("seed {seed}: the stores have {all:?}"));
+        }
+    }
+    println!("{merges} merges");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(merges > 2 * seeds, "only {merges} merges were acknowledged");
+}
+
+/// What somebody has asked for is not merged unless somebody asks for that, also where it was there before, and after a crash.
+#[test]
+fn a_boundary_that_was_asked_for_stays() {
+    let world = World::new(1, Faults::default());
+    world.run(async {
+        let leader = world.up().await;
+        let store = world.store(leader).expect("it runs");
+        let (f, p) = (bytes::Bytes::from_static(b"f"), bytes::Bytes::from_static(b"p"));
+        for at in [&f, &p] {
+            store.split_for(at, Boundary::Size).await.expect("it leads");
+        }
+        store.split(&f).await.expect("it leads");
+        world.sleep(100).await;
+        for node in 0..3 {
+            world.crash(node);
+        }
+        let leader = world.up().await;
+        let store = world.store(leader).expect("it runs");
+        world.sleep(500).await;
+        let boundary = |key: &[u8]| store.ranges().find(key).expect("all keys are here").boundary();
+        assert_eq!((boundary(b"f"), boundary(b"p")), (Boundary::Asked, Boundary::Size));
+        assert!(store.merge_unasked(&f).await.is_err());
+        store.merge_unasked(&p).await.expect("nobody has asked for it");
+        assert!(store.mark(&f, Boundary::Dropped).await.expect("it leads"));
+        assert!(!store.mark(&p, Boundary::Dropped).await.expect("it leads"));
+        world.sleep(100).await;
+        store.merge_unasked(&f).await.expect("nobody wants it any more");
+        assert_equal(&world).await;
+        assert!(!store.is_split());
+    });
 }
 
 /// What a thousand ranges at rest cost: hardly anything happens, and a commit beside them is as one alone.

@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use cairn_kv::effects::Applier;
 use cairn_kv::engine::{Cf, Engine};
+use cairn_kv::growth::Growth;
 use cairn_kv::hlc::Hlc;
 use cairn_kv::seam::NodeId;
 use cairn_kv::{Error, Result, Timestamp, local_keys};
@@ -36,7 +37,7 @@ use prost::Message as _;
 
 use super::{ApplyStats, Outcome, Replica, superseded};
 use crate::RangeId;
-use crate::command::{Body, Merge, Payload, RangeDescriptor, RangeState, ReplicaRole, encode_merge};
+use crate::command::{Body, Boundary, Merge, Payload, RangeDescriptor, RangeState, ReplicaRole, encode_merge};
 use crate::driver::Core;
 use crate::entries::RangeLog;
 use crate::membership::is_joint;
@@ -51,6 +52,8 @@ pub(super) struct Taken {
     state: RangeState,
     /// [`Replica::committed`].
     committed: Timestamp,
+    /// What nobody has asked for yet.
+    growth: Growth,
 }
 
 /// A merge that was proposed here, until it is known what comes of it.
@@ -111,7 +114,7 @@ pub(crate) fn next_merge(
     let right = Box::new(replicas.remove(&range).expect("it was just there"));
     let replica = replicas.get_mut(&left).expect("it waits");
     let index = replica.state.index + 1;
-    let taken = Taken { state: right.state, committed: right.committed() };
+    let taken = Taken { state: right.state, committed: right.committed(), growth: right.growth };
     let stats = replica.pass_merge(Some(taken), engine, hlc)?;
     Ok(Next::Done(stats, Some((right, index, merge.whole.generation))))
 }
@@ -170,7 +173,7 @@ impl Replica {
 
     /// Applies a merge.
     pub(super) fn apply_merge(&mut self, merge: Merge, applier: &mut Applier<'_>) -> Result<Outcome> {
-        let Some(Taken { state, committed }) = self.taken.take() else { return Ok(Outcome::Rejected) };
+        let Some(Taken { state, committed, growth }) = self.taken.take() else { return Ok(Outcome::Rejected) };
         let Merge { whole, right, .. } = merge;
         applier.merge_thresholds(&whole.start, &right.start)?;
         let batch = applier.batch();
@@ -179,6 +182,7 @@ impl Replica {
         let ended = RangeState { taken_in_by: self.range, taken_in_at: whole.generation, ..state };
         batch.put(Cf::Local, local_keys::range_state(right.range), ended.encode_to_vec());
         self.inherited = self.inherited.max(committed);
+        self.growth += growth;
         self.thresholds = None;
         self.take_descriptor(whole);
         Ok(Outcome::Members)
@@ -229,22 +233,25 @@ fn members(descriptor: &RangeDescriptor) -> BTreeMap<NodeId, ReplicaRole> {
 }
 
 impl Core {
-    /// Has the range `left` take in `right`, which is behind it.
+    /// Has the range `left` take in `right`, which is behind it. What was asked for goes only where that `is_asked`, too.
     pub(crate) fn merge(
         &mut self,
         inner: &Inner,
-        (left, right): (RangeId, RangeId),
+        (left, right, is_asked): (RangeId, RangeId, bool),
         reply: Reply,
         now: Timestamp,
     ) {
         let merge = match self.plan_merge(inner, (left, right), now) {
-            Ok(merge) => merge,
+            Ok(merge) if is_asked || merge.right.boundary() != Boundary::Asked => merge,
+            Ok(_) => {
+                return reply.send(Err(ProposeError::Unavailable(format!("range {right} was asked for"))));
+            }
             Err(refusal) => return reply.send(Err(refusal)),
         };
         let replica = self.touch(left).expect("it was looked at");
         let encode = |sequence, index| encode_merge(sequence, index, &merge);
         if let Some((index, term)) = replica.propose_bounds(encode, reply) {
-            self.touch(right).expect("it was looked at").is_frozen = true;
+            self.touch(right).expect("it was looked at").is_frozen = !inner.config.faults.merge_unfrozen;
             self.merges.push(Merging { left, right, index, term });
         }
     }

@@ -3,8 +3,9 @@
 //! A step function without I/O of its own: the [`driver`](crate::driver) feeds it proposals, makes
 //! durable what it is ready with, and has it apply what that commits. Whom it votes for and follows is told in
 //! [`voting`], how it brings up followers that the log does not help any more in [`shipments`], how its range becomes two in
-//! [`split`], and two ranges one in [`merge`].
+//! [`split`], and two ranges one in [`merge`], why it begins where it does in [`boundary`].
 
+mod boundary;
 mod merge;
 mod shipments;
 mod split;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use cairn_kv::effects::{Applier, Effects, ThresholdUpdate};
 use cairn_kv::engine::{Cf, Engine};
+use cairn_kv::growth::Growth;
 use cairn_kv::hlc::Hlc;
 use cairn_kv::seam::NodeId;
 use cairn_kv::thresholds::{self, Thresholds};
@@ -124,6 +126,8 @@ pub(crate) struct Replica {
     inherited: Timestamp,
     /// The range's thresholds of garbage collection, once they were asked for.
     thresholds: Option<Thresholds>,
+    /// What was applied since it was last asked.
+    pub(crate) growth: Growth,
     /// Lease index of the last proposal.
     last_lease_index: u64,
     /// Leading: who follows. Made anew in each term.
@@ -148,7 +152,7 @@ pub(crate) struct Replica {
     lease_is_due: bool,
     /// What is closed once it is applied.
     pub(crate) closing: Closing,
-    /// Where the last split or merge was proposed.
+    /// Where the last split, merge or mark was proposed.
     bounds_at: u64,
     /// Ranges that were made by splits, and have no replica here yet.
     made: Vec<Made>,
@@ -215,6 +219,7 @@ impl Replica {
             committed: Timestamp::ZERO,
             inherited: Timestamp::ZERO,
             thresholds: None,
+            growth: Growth::default(),
             pending: VecDeque::new(),
             gathered: Vec::new(),
             leadership: None,
@@ -955,6 +960,7 @@ impl Replica {
             if i + 1 == committed.len() || operations >= BATCH_OPERATIONS || bytes >= BATCH_BYTES {
                 stats.keys += (operations + applier.loaded() / LOADED_FOR_A_KEY) as u64;
                 applier.batch().put(Cf::Local, self.state_key.clone(), self.state.encode_to_vec());
+                self.growth += applier.growth();
                 let batch = std::mem::replace(&mut applier, Applier::new(engine)).into_batch();
                 stats.bytes += batch.bytes() as u64;
                 engine.write(&batch)?;
@@ -1024,7 +1030,13 @@ impl Replica {
                         self.state.lease_index = payload.lease_index;
                         return self.apply_merge(merge, applier);
                     }
-                    Body::Command(_) | Body::Split(_) | Body::Merge(_) => return Ok(Outcome::Rejected),
+                    Body::Mark(mark) if self.admits(payload.lease_sequence, payload.lease_index) => {
+                        self.state.lease_index = payload.lease_index;
+                        return Ok(self.apply_mark(mark, applier));
+                    }
+                    Body::Command(_) | Body::Split(_) | Body::Merge(_) | Body::Mark(_) => {
+                        return Ok(Outcome::Rejected);
+                    }
                     Body::Descriptor(_) => {
                         let what = format!("range {} entry {}: a descriptor", self.range, entry.index);
                         return Err(Error::Corruption(format!("{what} that is no change of replicas")));

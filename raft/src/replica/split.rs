@@ -44,7 +44,7 @@ use raft::eraftpb::Entry;
 use super::{Outcome, Pending, Replica};
 use crate::RangeId;
 use crate::command::{
-    BOUNDED_FORMAT, CREW_FORMAT, LeaseGrant, RangeDescriptor, RangeState, Split, encode_split,
+    BOUNDARY_FORMAT, BOUNDED_FORMAT, Boundary, CREW_FORMAT, LeaseGrant, RangeDescriptor, RangeState, Split, encode_split,
 };
 use crate::driver::Core;
 use crate::entries::{FIRST_TERM, RangeLog};
@@ -74,6 +74,16 @@ pub(crate) struct Made {
 impl Replica {
     /// Whether the range can be split before the key `at`.
     fn check_split(&self, at: &Bytes, is_supported: bool) -> std::result::Result<(), ProposeError> {
+        self.check_bounds_may_change(is_supported)?;
+        if !in_span(at, &self.descriptor.start, &self.descriptor.end) || *at == self.descriptor.start {
+            // It is looked for anew.
+            return Err(ProposeError::Outside(Box::default()));
+        }
+        Ok(())
+    }
+
+    /// Whether it has a lease that is supported, and no other change of its descriptor is under way.
+    pub(super) fn check_bounds_may_change(&self, is_supported: bool) -> std::result::Result<(), ProposeError> {
         let refusal = |what: &str| Err(ProposeError::Unavailable(format!("range {}: {what}", self.range)));
         if self.lease().is_none() || !is_supported {
             return refusal("it has no lease here");
@@ -81,10 +91,7 @@ impl Replica {
         if is_joint(&self.descriptor) || self.raw.raft.has_pending_conf() {
             return refusal("its replicas are about to change");
         }
-        if self.changes_bounds()
-            || !in_span(at, &self.descriptor.start, &self.descriptor.end)
-            || *at == self.descriptor.start
-        {
+        if self.changes_bounds() {
             // It is looked for anew.
             return Err(ProposeError::Outside(Box::default()));
         }
@@ -93,13 +100,16 @@ impl Replica {
 
     /// Proposes to split the range before the key `at`, the right part being `range`. `served`: that one is to be led apart, and
     /// its keys were read up to then.
-    fn propose_split(&mut self, at: Bytes, range: RangeId, served: Option<Timestamp>, reply: Reply) {
+    fn propose_split(&mut self, (at, boundary): (Bytes, Boundary), range: RangeId, served: Option<Timestamp>, reply: Reply) {
         let (generation, format) =
             (self.descriptor.generation + 1, self.descriptor.format.max(BOUNDED_FORMAT));
         let before = RangeDescriptor { format, generation, ..(*self.descriptor).clone() };
-        let mut right = RangeDescriptor { range, start: at.clone(), ..before.clone() };
+        let mut right = RangeDescriptor { range, start: at.clone(), boundary: boundary as i32, ..before.clone() };
         if served.is_some() {
             (right.format, right.crew) = (CREW_FORMAT, range);
+        }
+        if boundary != Boundary::Asked {
+            right.format = BOUNDARY_FORMAT;
         }
         let start = served.map_or(self.state.lease_start, |served| served.0);
         let lease = LeaseGrant { sequence: 1, holder: self.id, start };
@@ -128,7 +138,7 @@ impl Replica {
         Some((index, term))
     }
 
-    /// Whether a split or merge is proposed and not applied, be it one that ends this range.
+    /// Whether a split, merge or mark is proposed and not applied, be it one that ends this range.
     pub(super) fn changes_bounds(&self) -> bool {
         self.bounds_at > self.state.index || self.is_frozen
     }
@@ -231,7 +241,7 @@ impl Core {
     pub(crate) fn split(
         &mut self,
         inner: &Inner,
-        (range, at, apart): (RangeId, Bytes, Option<Lease>),
+        (range, at, boundary, apart): (RangeId, Bytes, Boundary, Option<Lease>),
         reply: Reply,
         now: Timestamp,
     ) {
@@ -240,7 +250,8 @@ impl Core {
                 let is_supported = is_supported(inner, replica, now);
                 replica.check_split(&at, is_supported)
             }
-            None => Err(ProposeError::Unavailable(format!("no range {range} in this store"))),
+            // Another one has taken it in: it is looked for anew.
+            None => Err(ProposeError::Outside(Box::default())),
         };
         let checked =
             checked.and_then(|()| self.check_crew(inner, range, now).map_err(ProposeError::Unavailable));
@@ -255,7 +266,7 @@ impl Core {
         // What comes behind it goes by another lease: the keys of a crew do not change under one.
         let served = apart.map(|lease| self.end_lease_of(inner, range, lease, now)).transpose();
         match (served, self.touch(range)) {
-            (Ok(served), Some(replica)) => replica.propose_split(at, made, served, reply),
+            (Ok(served), Some(replica)) => replica.propose_split((at, boundary), made, served, reply),
             (Err(refusal), _) => reply.send(Err(refusal)),
             (Ok(_), None) => unreachable!("it was looked at"),
         }

@@ -38,6 +38,8 @@ pub struct Run {
     pub snapshots: u32,
     /// Splits completed.
     pub splits: u32,
+    /// Merges completed.
+    pub merges: u32,
 }
 
 /// Clients and a nemesis for some virtual seconds, and where `moves`, somebody who changes the range's replicas.
@@ -48,6 +50,7 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
     let rng = SimRng::stream(seed, "nemesis");
     let registers = RefCell::new(BTreeMap::<String, Register>::new());
     let (commits, changes, snapshots, splits) = (Cell::new(0), Cell::new(0), Cell::new(0), Cell::new(0));
+    let merges = Cell::new(0);
     // Of each key, the highest timestamp at which a read was served, and under whose lease.
     let served = RefCell::new(BTreeMap::<&str, (RangeId, u64, Timestamp)>::new());
     // The keys that a lease stands for, by captain and sequence.
@@ -190,6 +193,17 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
                         world.start(node).await;
                     }
                 }
+                // A merge needs all replicas: mostly there are times of peace.
+                if world.merges && !seed.is_multiple_of(4) && rng.one_in(2) {
+                    world.sleep(rng.between(1, 1_000)).await;
+                    world.network.heal();
+                    for node in 0..nodes {
+                        if world.store(node).is_none() {
+                            world.start(node).await;
+                        }
+                    }
+                    world.sleep(rng.between(200, 1_000)).await;
+                }
             }
             world.network.heal();
             for node in 0..nodes {
@@ -263,8 +277,37 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
             }
             Ok(())
         };
-        let results = futures_util::join!(client(1), client(2), client(3), reader, nemesis, mover, splitter);
-        let all = [results.0, results.1, results.2, results.3, results.4, results.5, results.6];
+        let merger = async {
+            let rng = SimRng::stream(seed, "merger");
+            while world.merges && world.now_ms() < end - 3_100 {
+                world.sleep(rng.between(1, 30)).await;
+                // To whoever has a lease: the reader drives clocks so far ahead that mostly nobody seems to serve.
+                let (node, at) = (rng.below(nodes as u64) as usize, *rng.choose(&KEYS));
+                let Some(store) = world.store(node).filter(|store| lease_for(store, at).is_some()) else { continue };
+                let is_split = store.ranges().firsts().iter().any(|first| first == at.as_bytes());
+                drop(store);
+                if !is_split {
+                    world.split(node, &[at]).await;
+                    continue;
+                }
+                if rng.one_in(12) {
+                    // It has all that the merge needs, and misses the merge, or hears no more than that.
+                    let off = rng.below(nodes as u64) as usize;
+                    (0..nodes).filter(|other| *other != off && rng.one_in(2)).for_each(|other| world.cut(other, off));
+                }
+                if world.merge(node, at).await {
+                    merges.set(merges.get() + 1);
+                    // Who has missed both has a range that begins where another one does by now.
+                    if rng.one_in(2) {
+                        world.split(node, &[at]).await;
+                    }
+                }
+            }
+            Ok(())
+        };
+        let results =
+            futures_util::join!(client(1), client(2), client(3), reader, nemesis, mover, splitter, merger);
+        let all = [results.0, results.1, results.2, results.3, results.4, results.5, results.6, results.7];
         all.into_iter().collect::<Result<Vec<()>, String>>()?;
         // Time for replicas that are none any more to find out.
         world.sleep(if moves { 12_000 } else { 3_000 }).await;
@@ -292,7 +335,12 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
         let found = content(&machine.engine);
         if descriptor.replicas.iter().any(|r| r.store == world.ids[node]) {
             if found != expected {
-                return Err(format!("seed {seed}: the replica on {node} differs from that on {serving}"));
+                let (now, told) = (world.now_ms(), describe(world));
+                world.run(world.sleep(60_000));
+                let is_late = content(&machine.engine) == expected;
+                return Err(format!(
+                    "seed {seed}: the replica on {node} differs from that on {serving} at {now} ms (a minute later it does not: {is_late}){told}"
+                ));
             }
         } else if !found.is_empty() {
             return Err(format!("seed {seed}: something is left of a replica on {node} that was removed"));
@@ -303,5 +351,24 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
         changes: changes.get(),
         snapshots: snapshots.get(),
         splits: splits.get(),
+        merges: merges.get(),
     })
+}
+
+/// The ranges of all stores, a line each.
+fn describe(world: &World) -> String {
+    let mut told = String::new();
+    for (node, store) in (0..world.ids.len()).filter_map(|node| Some((node, world.store(node)?))) {
+        for range in store.ranges().iter() {
+            let (id, start, end, generation) = (range.range, &range.start, &range.end, range.generation);
+            let (applied, leader) = (store.applied(id), store.leaseholder_hint(id));
+            told += &format!(
+                "\n{node}: {id} {start:?}..{end:?}, generation {generation}, applied {applied:?}, led by {leader:?}"
+            );
+            if store.lease(id).is_some() {
+                told += &format!(": {:?}", world.run(store.progress(id)));
+            }
+        }
+    }
+    told
 }

@@ -37,6 +37,8 @@ pub struct World {
     pub splits: bool,
     /// Whether some of them get leases of their own.
     pub apart: bool,
+    /// Whether they are merged again.
+    pub merges: bool,
     pub crashes: Cell<u32>,
     /// Says of a machine that has just crashed what is left on it.
     pub describe: Option<fn(&Machine) -> String>,
@@ -75,6 +77,7 @@ impl World {
             config: StoreConfig { hlc_lead_micros: 50_000, faults, ..small() },
             splits: false,
             apart: false,
+            merges: false,
             crashes: Cell::new(0),
             describe: None,
             described: RefCell::default(),

@@ -48,6 +48,7 @@ fn row(entry: &LogEntry) -> Result<Row> {
         Some(Body::Descriptor(_)) => ("replicas", Transaction::default(), 0),
         Some(Body::Split(_)) => ("split", Transaction::default(), 0),
         Some(Body::Merge(_)) => ("merge", Transaction::default(), 0),
+        Some(Body::Mark(_)) => ("boundary", Transaction::default(), 0),
         Some(Body::Command(effects)) => {
             let writes = effects.writes.len() + effects.locks.len();
             (kind_of(effects), Transaction::of(effects)?, writes)
