@@ -29,7 +29,7 @@ use crate::wire::{
     Answer, Body, Clear, CollectGarbage, Draw, Gateway, NodeId, Outcome, Remote, Request, Span, SplitAt,
     WIRE_VERSION,
 };
-use crate::{CancelToken, Txn, TxnError, TxnOptions};
+use crate::{CancelToken, Sizing, Txn, TxnError, TxnOptions};
 
 /// Settings of the transaction layer.
 #[derive(Clone, Debug)]
@@ -69,6 +69,8 @@ pub struct DbConfig {
     /// Who has read a row that it is going to write keeps others who want to do the same waiting for so long, microseconds
     /// (default 0: they do not wait, [`crate::gateway::turns`]).
     pub turn_micros: u64,
+    /// When ranges split and merge by themselves (default: never).
+    pub sizing: Option<Sizing>,
     /// Mistakes to make, so that tests can show that they are noticed. For tests only.
     pub faults: Faults,
 }
@@ -140,6 +142,7 @@ impl Default for DbConfig {
             gap_keys: 64,
             gap_lag_micros: 50_000,
             turn_micros: 0,
+            sizing: None,
             faults: Faults::default(),
         }
     }

@@ -15,6 +15,7 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::seam;
 use cairn_kv::thresholds::{self, Thresholds};
 use cairn_kv::version::{self, physical_end};
+use cairn_raft::Boundary;
 use cairn_raft::command::RangeDescriptor;
 use futures_util::future::join_all;
 
@@ -216,6 +217,7 @@ pub async fn clear(
         return Err(TxnError::Unavailable("somebody still reads what is to be removed".into()));
     }
     leaseholder.raise_gc_threshold(kept);
+    drop_boundaries(leaseholder, spans).await?;
     // Commits that are still moving what they wrote there to where it will be cleared end first.
     let now = leaseholder.store.now().await.map_err(no_timestamp)?;
     let (never, engine, mut clears) = (CancelToken::default(), leaseholder.engine(), Vec::new());
@@ -250,6 +252,18 @@ pub async fn clear(
         // Of what is small the next compaction there gets rid.
         if size(Cf::Data)? + size(Cf::History)? >= WORTH_COMPACTING {
             compact(leaseholder, start, end).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Nobody wants ranges to begin in some spans any more: those that were asked for may be merged ([`crate::sizing`]).
+async fn drop_boundaries(leaseholder: &Leaseholder, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
+    let ranges = leaseholder.store.ranges();
+    for range in ranges.iter() {
+        let is_within = spans.iter().any(|(start, end)| version::in_span(&range.start, start, end));
+        if is_within && range.boundary() == Boundary::Asked && !range.is_captain() {
+            leaseholder.store.mark(&range.start, Boundary::Dropped).await.map_err(no_timestamp)?;
         }
     }
     Ok(())

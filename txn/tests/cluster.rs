@@ -13,6 +13,8 @@ mod crews;
 mod history;
 #[path = "cluster/scenes.rs"]
 mod scenes;
+#[path = "cluster/sizing.rs"]
+mod sizing;
 mod support;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -78,6 +78,7 @@ use self::slot::Slots;
 use self::timestamp_cache::TimestampCache;
 use self::watched::Watched;
 use crate::garbage::Sweeps;
+use crate::sizing::load::Samples;
 use crate::{CancelToken, Db, Faults, TxnError};
 
 /// What a leaseholder knows in memory.
@@ -92,6 +93,8 @@ pub struct Leaseholder {
     pub last_writes: LastWrites,
     /// Whose they were.
     pub committers: Committers,
+    /// Where some of them were.
+    pub(crate) samples: Samples,
     /// Where all is deleted.
     pub gaps: Arc<Gaps>,
     /// Requests under way.
@@ -161,6 +164,7 @@ impl Leaseholder {
             cache: TimestampCache::new(Arc::clone(&slots), floor),
             last_writes: LastWrites::new(floor),
             committers: Committers::default(),
+            samples: Samples::default(),
             gaps,
             latches: Arc::new(Latches::new(Arc::clone(&slots), told)),
             locks: LockTable::new(config.objects.clone()),

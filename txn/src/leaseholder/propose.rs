@@ -86,6 +86,7 @@ impl Leaseholder {
         answers_first: bool,
         cancel: &CancelToken,
     ) -> Result<Option<UnderWay>, TxnError> {
+        self.samples.note(&effects.writes);
         self.propose_as(Some(identity), lease, effects, Some(latch), answers_first, cancel).await
     }
 

@@ -29,6 +29,7 @@ use crate::closed::keep_closing;
 use crate::crews::Crew;
 use crate::db::Target;
 use crate::garbage::raise_thresholds;
+use crate::sizing::{behind_catalog, keep_sized};
 use crate::{CancelToken, Db, TxnError};
 
 /// How long a request waits for a lease to be supported that is not lost.
@@ -181,6 +182,10 @@ pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(),
     store.env().runtime.spawn("thresholds", Box::pin(thresholds));
     let closing = keep_closing(Arc::downgrade(&leaseholder), db.config.closed_lag_micros);
     store.env().runtime.spawn("closed timestamps", Box::pin(closing));
+    if let Some(sizing) = db.config.sizing {
+        let sized = keep_sized(Arc::downgrade(&leaseholder), sizing, behind_catalog(&db.config));
+        store.env().runtime.spawn("sizes of ranges", Box::pin(sized));
+    }
     let alive = Arc::downgrade(&leaseholder);
     let gateways = async move {
         if let Some(pin) = unknowing {
