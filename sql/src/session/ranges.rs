@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::seam::NodeId;
-use cairn_raft::RangeId;
 use cairn_raft::command::ReplicaRole;
+use cairn_raft::{Boundary, RangeId};
 use cairn_txn::Db;
 
 use super::describe::text_column;
 use super::{ResultSink, Session};
 use crate::ast::{Execute, Ident, KeysOf, RelocateLease, SplitAt};
 use crate::catalog::TableDesc;
+use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
 use crate::inspect::objects::Objects;
 use crate::plan::OutputColumn;
@@ -33,7 +34,18 @@ pub(super) fn columns() -> Vec<OutputColumn> {
         number("lease_holder"),
         text_column("replicas"),
         number("size_mb"),
+        text_column("boundary"),
     ]
+}
+
+/// Why a range begins where it does, in a word.
+fn reason(boundary: Boundary) -> &'static str {
+    match boundary {
+        Boundary::Asked => "asked",
+        Boundary::Size => "size",
+        Boundary::Load => "load",
+        Boundary::Dropped => "dropped",
+    }
 }
 
 /// Whether this node serves all of a table under the lease that the catalog has, too. New tables lie there.
@@ -70,10 +82,6 @@ impl Session {
         let tag = if split.of.index { "ALTER INDEX" } else { "ALTER TABLE" };
         let clause = if split.merges { "MERGE AT" } else { "SPLIT AT" };
         self.check_alone(&format!("{tag} {clause}"))?;
-        // No random search has gone over merges on several stores yet.
-        if split.merges && !self.node.db().store().is_alone() {
-            return Err(SqlError::unsupported(format!("{clause} on a cluster")));
-        }
         self.node.catch_up(&self.cancel).await?;
         let (table, position) = self.index_of(&split.of)?;
         let view = Arc::clone(&self.derived().view);
@@ -175,6 +183,12 @@ impl Session {
         let mut needs = Needs::default();
         needs.add(0, table.id, Rights::SELECT);
         self.check_rights(&needs)?;
+        let view = Arc::clone(&self.derived().view);
+        if view.catalog.hold_of_policies(view.acting.current.id, &table) == Hold::Held {
+            let message = format!("permission denied for ranges of table {}", table.name);
+            let detail = "They begin with keys of rows that row-level security may hide.";
+            return Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message).detail(detail));
+        }
         // The store that serves it is founded anew, with one range.
         if self.node.stopped().is_some() {
             let hint = "cairn_internal.ranges shows what the store has.";
@@ -217,6 +231,7 @@ impl Session {
                 holder.map_or(Datum::Null, |node| Datum::Int8(node as i64)),
                 Datum::text(format!("{{{}}}", stores.join(","))),
                 Datum::Int8((bytes >> 20) as i64),
+                if range.start[..] > first[..] { Datum::text(reason(range.boundary())) } else { Datum::Null },
             ];
             sink.row(&row, &columns, &[]);
         }

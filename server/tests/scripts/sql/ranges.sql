@@ -65,3 +65,15 @@ ALTER RANGE 1 RELOCATE LEASE TO 1;
 ALTER RANGE 1 RELOCATE LEASE TO 2;
 --! cairn: PostgreSQL has no ranges
 ALTER RANGE 2 RELOCATE LEASE TO 1;
+-- Ranges begin with keys of rows, which policies may hide.
+CREATE ROLE ranges_reader;
+GRANT USAGE ON SCHEMA public TO ranges_reader;
+GRANT SELECT ON accounts TO ranges_reader;
+ALTER TABLE accounts ENABLE ROW LEVEL SECURITY;
+SET ROLE ranges_reader;
+--! cairn: PostgreSQL has no ranges
+SHOW RANGES FROM TABLE accounts;
+RESET ROLE;
+DROP TABLE accounts;
+DROP OWNED BY ranges_reader;
+DROP ROLE ranges_reader;
