@@ -46,7 +46,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    Start(StartArgs),
+    Start(Box<StartArgs>),
     /// Bootstrap the cluster of nodes that were started with --join: once, on one of them.
     Init {
         /// Where the node listens for other nodes.
@@ -212,6 +212,12 @@ struct StartArgs {
     )]
     keep_leases: Option<bool>,
 
+    /// Split ranges whose rows take more, at least 64KiB [default: 128MiB, and none on a node that is alone]
+    ///
+    /// What counts is what the node with the lease was started with: say the same on all.
+    #[arg(long, value_name = "SIZE", env = "CAIRN_RANGE_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
+    range_max_size: Option<usize>,
+
     /// How much is logged, on standard error [default: info]
     #[arg(long, value_name = "LEVEL", env = "CAIRN_LOG_LEVEL", hide_env_values = true)]
     log_level: Option<LogLevel>,
@@ -284,7 +290,7 @@ enum DebugCommand {
 /// Runs the program.
 pub fn main() -> ExitCode {
     let result = match Cli::parse().command {
-        Command::Start(args) => start(args),
+        Command::Start(args) => start(*args),
         Command::Init { host, certs_dir } => {
             ask(certs_dir.as_deref(), |links| async move { init(&links, &host).await })
         }
@@ -345,7 +351,12 @@ fn start(args: StartArgs) -> Result<()> {
         replace_after: (args.replace_after.or(file.replace_after.map(|time| time.0)))
             .unwrap_or(defaults.replace_after),
         keep_leases: args.keep_leases.or(file.keep_leases).unwrap_or(defaults.keep_leases),
+        range_max_bytes: args.range_max_size.or(file.range_max_size.map(|size| size.0)),
     };
+    // A number without its unit would make a range of each row.
+    if config.range_max_bytes.is_some_and(|bytes| bytes < 64 << 10) {
+        return Err(Error::new("--range-max-size must be at least 64KiB"));
+    }
     log_to_stderr(args.log_level.or(file.log_level).unwrap_or(LogLevel::Info));
     runtime()?.block_on(serve(&config))
 }

@@ -38,6 +38,8 @@ pub struct ConfigFile {
     pub replace_after: Option<Time>,
     /// `--keep-leases`
     pub keep_leases: Option<bool>,
+    /// `--range-max-size`
+    pub range_max_size: Option<Bytes>,
     /// `--log-level`
     pub log_level: Option<LogLevel>,
 }

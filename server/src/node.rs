@@ -63,6 +63,8 @@ pub struct NodeConfig {
     pub replace_after: Duration,
     /// Leases stay where they are, however much nodes have to do: see [`crate::cluster::balance`].
     pub keep_leases: bool,
+    /// Ranges that are led here are split above so many bytes; none: as [`cairn_txn::Sizing`] has it, and not while the node is alone.
+    pub range_max_bytes: Option<usize>,
 }
 
 impl Default for NodeConfig {
@@ -81,6 +83,7 @@ impl Default for NodeConfig {
             max_connections: 1000,
             replace_after: Duration::from_secs(300),
             keep_leases: false,
+            range_max_bytes: None,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_kv::engine::{RocksEngine, RocksOptions};
 use cairn_kv::seam::Env;
 use cairn_raft::{Founding, Store};
-use cairn_txn::{Db, DbConfig};
+use cairn_txn::{Db, DbConfig, Sizing};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -113,7 +113,11 @@ impl Opening {
         let cannot = |error: &dyn std::fmt::Display| {
             Error::new(format!("cannot open the database in {}: {error}", path.display()))
         };
-        let config = DbConfig { faults: self.hooks.transactions, ..db_config() };
+        let sizing = match self.config.range_max_bytes {
+            Some(bytes) => Sizing { max_bytes: bytes as u64, splits_alone: true, ..Sizing::default() },
+            None => Sizing::default(),
+        };
+        let config = DbConfig { sizing: Some(sizing), faults: self.hooks.transactions, ..db_config() };
         let db = Db::open(Arc::clone(&store), config).await.map_err(|error| cannot(&error))?;
         place.opens(Opened { store, db: Arc::clone(&db) });
         env.runtime.spawn("replication", Box::pin(replication::run(Arc::clone(&place))));

@@ -3,6 +3,7 @@
 mod crews;
 mod departure;
 mod process;
+mod sizes;
 
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::{Duration, Instant};

@@ -16,8 +16,8 @@ pub struct Node {
     pub rpc: u16,
     /// Its certificates, if it has any.
     pub certs: Option<PathBuf>,
-    /// Its `--locality`, if it has one.
-    locality: Option<&'static str>,
+    /// More of its command line.
+    options: Vec<&'static str>,
     /// What it prints.
     lines: mpsc::Receiver<String>,
 }
@@ -69,16 +69,20 @@ impl Node {
     /// The same with certificates.
     pub fn launch_with(store: &Path, sql: u16, rpc: u16, join: &[u16], certs: Option<PathBuf>) -> Node {
         let lines = mpsc::channel().1;
-        let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs, locality: None, lines };
+        let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs, options: Vec::new(), lines };
         node.relaunch(join);
         node
     }
 
     /// Starts a node that is told where it is, on ports that are free.
     pub fn launch_in(store: &Path, locality: &'static str, join: &[u16]) -> Node {
-        let (sql, rpc, lines) = (free_port(), free_port(), mpsc::channel().1);
-        let locality = Some(locality);
-        let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs: None, locality, lines };
+        Node::launch_with_options(store, free_port(), free_port(), join, &["--locality", locality])
+    }
+
+    /// Starts a node with more on its command line.
+    pub fn launch_with_options(store: &Path, sql: u16, rpc: u16, join: &[u16], options: &[&'static str]) -> Node {
+        let (options, lines) = (options.to_vec(), mpsc::channel().1);
+        let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs: None, options, lines };
         node.relaunch(join);
         node
     }
@@ -93,9 +97,7 @@ impl Node {
         if let Some(certs) = &self.certs {
             command.arg("--certs-dir").arg(certs);
         }
-        if let Some(locality) = self.locality {
-            command.args(["--locality", locality]);
-        }
+        command.args(&self.options);
         if !join.is_empty() {
             let addresses: Vec<String> = join.iter().map(|port| format!("127.0.0.1:{port}")).collect();
             command.args(["--join", &addresses.join(",")]);
