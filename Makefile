@@ -50,6 +50,7 @@ simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 60 --twice 6 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 20 --nodes 5 --twice 2 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 30 --spares 2 --twice 3 --quiet
+	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 20 --resize --twice 2 --quiet
 
 jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of processes (FAULTS=number): jepsen-out
 	.ci/cargo build --release -p cairn-server -p cairn-jepsen

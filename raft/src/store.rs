@@ -498,7 +498,12 @@ impl Store {
         self.split_as(at, Boundary::Asked, Some(lease)).await
     }
 
-    async fn split_as(&self, at: &Bytes, boundary: Boundary, apart: Option<Lease>) -> Result<(), ProposeError> {
+    async fn split_as(
+        &self,
+        at: &Bytes,
+        boundary: Boundary,
+        apart: Option<Lease>,
+    ) -> Result<(), ProposeError> {
         loop {
             let Some(found) = self.ranges().find(at).cloned() else {
                 return Err(ProposeError::Unavailable("this store has no replica of the range".into()));

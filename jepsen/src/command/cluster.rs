@@ -30,6 +30,9 @@ pub struct Arguments {
     /// Ranges are split apart from one another, and led by different nodes.
     #[arg(long)]
     apart: bool,
+    /// Ranges split and merge by themselves, at tiny sizes, and are merged on request.
+    #[arg(long)]
+    resize: bool,
     /// Virtual seconds of misfortunes for each seed.
     #[arg(long, default_value_t = 8)]
     seconds: u64,
@@ -96,6 +99,7 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
         plant: arguments.plant,
         spares: arguments.spares as usize,
         apart: arguments.apart,
+        resizes: arguments.resize,
         timeline: arguments.trace.then_some(Timeline::Print),
         ..Plan::new(seed, arguments.nodes as usize)
     };
@@ -123,13 +127,14 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
         return;
     }
     let mut text = format!(
-        "seed {seed}: {} commits, {} conflicts, {} unknown, {} crashes, {} leases, {} reads by followers, {:.3} virtual seconds, \
+        "seed {seed}: {} commits, {} conflicts, {} unknown, {} crashes, {} leases, {} merges, {} reads by followers, {:.3} virtual seconds, \
          trace {}\n",
         report.commits,
         report.conflicts,
         report.unknown,
         report.crashes,
         report.leases,
+        report.merges,
         report.follower_reads,
         report.virtual_time.as_secs_f64(),
         report.digest.0,
@@ -146,11 +151,12 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
             again.tail.iter().rev().take(60).rev().for_each(|line| text += &format!("    {line}\n"));
         }
         text += &format!(
-            "again: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{} --trace\n",
+            "again: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{} --trace\n",
             arguments.nodes,
             arguments.spares,
             arguments.seconds,
             if arguments.apart { " --apart" } else { "" },
+            if arguments.resize { " --resize" } else { "" },
         );
     }
     print!("{text}");

@@ -5,3 +5,4 @@ mod determinism;
 mod dropped_statement;
 mod planted;
 mod same_answers;
+mod sizes;

@@ -37,7 +37,9 @@ use prost::Message as _;
 
 use super::{ApplyStats, Outcome, Replica, superseded};
 use crate::RangeId;
-use crate::command::{Body, Boundary, Merge, Payload, RangeDescriptor, RangeState, ReplicaRole, encode_merge};
+use crate::command::{
+    Body, Boundary, Merge, Payload, RangeDescriptor, RangeState, ReplicaRole, encode_merge,
+};
 use crate::driver::Core;
 use crate::entries::RangeLog;
 use crate::membership::is_joint;
@@ -173,7 +175,9 @@ impl Replica {
 
     /// Applies a merge.
     pub(super) fn apply_merge(&mut self, merge: Merge, applier: &mut Applier<'_>) -> Result<Outcome> {
-        let Some(Taken { state, committed, growth }) = self.taken.take() else { return Ok(Outcome::Rejected) };
+        let Some(Taken { state, committed, growth }) = self.taken.take() else {
+            return Ok(Outcome::Rejected);
+        };
         let Merge { whole, right, .. } = merge;
         applier.merge_thresholds(&whole.start, &right.start)?;
         let batch = applier.batch();

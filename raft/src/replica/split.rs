@@ -44,7 +44,8 @@ use raft::eraftpb::Entry;
 use super::{Outcome, Pending, Replica};
 use crate::RangeId;
 use crate::command::{
-    BOUNDARY_FORMAT, BOUNDED_FORMAT, Boundary, CREW_FORMAT, LeaseGrant, RangeDescriptor, RangeState, Split, encode_split,
+    BOUNDARY_FORMAT, BOUNDED_FORMAT, Boundary, CREW_FORMAT, LeaseGrant, RangeDescriptor, RangeState, Split,
+    encode_split,
 };
 use crate::driver::Core;
 use crate::entries::{FIRST_TERM, RangeLog};
@@ -83,7 +84,10 @@ impl Replica {
     }
 
     /// Whether it has a lease that is supported, and no other change of its descriptor is under way.
-    pub(super) fn check_bounds_may_change(&self, is_supported: bool) -> std::result::Result<(), ProposeError> {
+    pub(super) fn check_bounds_may_change(
+        &self,
+        is_supported: bool,
+    ) -> std::result::Result<(), ProposeError> {
         let refusal = |what: &str| Err(ProposeError::Unavailable(format!("range {}: {what}", self.range)));
         if self.lease().is_none() || !is_supported {
             return refusal("it has no lease here");
@@ -100,11 +104,18 @@ impl Replica {
 
     /// Proposes to split the range before the key `at`, the right part being `range`. `served`: that one is to be led apart, and
     /// its keys were read up to then.
-    fn propose_split(&mut self, (at, boundary): (Bytes, Boundary), range: RangeId, served: Option<Timestamp>, reply: Reply) {
+    fn propose_split(
+        &mut self,
+        (at, boundary): (Bytes, Boundary),
+        range: RangeId,
+        served: Option<Timestamp>,
+        reply: Reply,
+    ) {
         let (generation, format) =
             (self.descriptor.generation + 1, self.descriptor.format.max(BOUNDED_FORMAT));
         let before = RangeDescriptor { format, generation, ..(*self.descriptor).clone() };
-        let mut right = RangeDescriptor { range, start: at.clone(), boundary: boundary as i32, ..before.clone() };
+        let mut right =
+            RangeDescriptor { range, start: at.clone(), boundary: boundary as i32, ..before.clone() };
         if served.is_some() {
             (right.format, right.crew) = (CREW_FORMAT, range);
         }

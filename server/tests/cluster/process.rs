@@ -69,7 +69,8 @@ impl Node {
     /// The same with certificates.
     pub fn launch_with(store: &Path, sql: u16, rpc: u16, join: &[u16], certs: Option<PathBuf>) -> Node {
         let lines = mpsc::channel().1;
-        let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs, options: Vec::new(), lines };
+        let mut node =
+            Node { child: None, store: store.to_owned(), sql, rpc, certs, options: Vec::new(), lines };
         node.relaunch(join);
         node
     }
@@ -80,7 +81,13 @@ impl Node {
     }
 
     /// Starts a node with more on its command line.
-    pub fn launch_with_options(store: &Path, sql: u16, rpc: u16, join: &[u16], options: &[&'static str]) -> Node {
+    pub fn launch_with_options(
+        store: &Path,
+        sql: u16,
+        rpc: u16,
+        join: &[u16],
+        options: &[&'static str],
+    ) -> Node {
         let (options, lines) = (options.to_vec(), mpsc::channel().1);
         let mut node = Node { child: None, store: store.to_owned(), sql, rpc, certs: None, options, lines };
         node.relaunch(join);

@@ -12,7 +12,8 @@ async fn boundaries(client: &Client, wanted: impl Fn(&[String]) -> bool) -> Vec<
     let start = Instant::now();
     loop {
         let rows = client.query("SHOW RANGES FROM TABLE t", &[]).await.unwrap();
-        let found: Vec<String> = rows.iter().filter_map(|row| row.get::<_, Option<String>>("boundary")).collect();
+        let found: Vec<String> =
+            rows.iter().filter_map(|row| row.get::<_, Option<String>>("boundary")).collect();
         if wanted(&found) {
             return found;
         }
@@ -27,7 +28,13 @@ async fn a_table_grows_splits_is_emptied_and_merges_while_others_write() {
     let ports = [(); 3].map(|()| (free_port(), free_port()));
     let join = ports.map(|(_, rpc)| rpc);
     let launch = |(at, (sql, rpc)): (usize, (u16, u16))| {
-        Node::launch_with_options(&root.path().join(format!("n{at}")), sql, rpc, &join, &["--range-max-size", "256KiB"])
+        Node::launch_with_options(
+            &root.path().join(format!("n{at}")),
+            sql,
+            rpc,
+            &join,
+            &["--range-max-size", "256KiB"],
+        )
     };
     let cluster = Cluster { nodes: ports.into_iter().enumerate().map(launch).collect() };
     cluster.nodes[0].ask(&["init"]).unwrap();

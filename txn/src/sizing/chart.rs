@@ -134,7 +134,12 @@ impl Chart {
     }
 
     /// A look: since the last one ranges have grown, and there were so many commits a second, of which these are a sample.
-    pub(super) fn observe(&mut self, growth: &BTreeMap<RangeId, Growth>, sample: &[Touched], per_second: u64) {
+    pub(super) fn observe(
+        &mut self,
+        growth: &BTreeMap<RangeId, Growth>,
+        sample: &[Touched],
+        per_second: u64,
+    ) {
         let mut met = vec![0_u64; self.ranges.len()];
         for commit in sample {
             let (first, last) = (self.place(&commit.first), self.place(&commit.last));
@@ -336,7 +341,8 @@ mod tests {
             self.changes += 1;
             let (range, boundary) = (self.changes, boundary as i32);
             let right = RangeDescriptor { range, start: at.clone(), boundary, ..whole.clone() };
-            self.ranges.splice(place..=place, [Arc::new(RangeDescriptor { end: at, ..whole }), Arc::new(right)]);
+            self.ranges
+                .splice(place..=place, [Arc::new(RangeDescriptor { end: at, ..whole }), Arc::new(right)]);
         }
 
         /// Sizes of the rows of each range.

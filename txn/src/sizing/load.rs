@@ -84,7 +84,8 @@ pub fn cuts(commits: &[Touched]) -> Vec<Cut> {
 /// Where the load of a range halves, from `lowest` on, if that is a good cut. It is found by the earlier of the `commits` and has to do for
 /// the later ones: load that wanders, as of rising keys, would be on one side again at once.
 pub(super) fn halving(commits: &[Touched], range: &RangeDescriptor, lowest: &Bytes) -> Option<Bytes> {
-    let meets = |commit: &&Touched| commit.last >= range.start && (range.end.is_empty() || commit.first < range.end);
+    let meets =
+        |commit: &&Touched| commit.last >= range.start && (range.end.is_empty() || commit.first < range.end);
     let commits: Vec<Touched> = commits.iter().filter(meets).cloned().collect();
     let (earlier, later) = commits.split_at(commits.len() / 2);
     let is_within = |at: &Bytes| at >= lowest && *at != range.start && in_span(at, &range.start, &range.end);
@@ -163,7 +164,8 @@ mod tests {
     fn cuts_count_each_commit_once() {
         for seed in 0..50 {
             let rng = SimRng::stream(seed, "cuts");
-            let commits: Vec<Touched> = (0..rng.below(40)).map(|_| touched(rng.below(20), rng.below(20))).collect();
+            let commits: Vec<Touched> =
+                (0..rng.below(40)).map(|_| touched(rng.below(20), rng.below(20))).collect();
             for cut in cuts(&commits) {
                 assert_eq!(cut, Cut::through(cut.at.clone(), &commits), "seed {seed}");
             }
@@ -183,8 +185,16 @@ mod tests {
             };
             assert!(halves(tenants).is_some(), "seed {seed}");
             // An account, and a row of the history.
-            assert_eq!(halves(|number| touched(rng.below(1_000), 5_000 + number)), None, "seed {seed}: TPC-B");
-            assert_eq!(halves(|_| touched(rng.below(1_000), rng.below(1_000))), None, "seed {seed}: transfers");
+            assert_eq!(
+                halves(|number| touched(rng.below(1_000), 5_000 + number)),
+                None,
+                "seed {seed}: TPC-B"
+            );
+            assert_eq!(
+                halves(|_| touched(rng.below(1_000), rng.below(1_000))),
+                None,
+                "seed {seed}: transfers"
+            );
             assert_eq!(halves(|_| point(77)), None, "seed {seed}: one row");
             assert_eq!(halves(point), None, "seed {seed}: rising keys");
             assert_eq!(halves(|_| point(rng.below(10))), None, "seed {seed}: the catalog");

@@ -62,7 +62,8 @@ impl Db {
 /// The first key that a range may begin with by itself: the catalog stays in one (R27), and does not count for its size.
 pub(crate) fn behind_catalog(config: &DbConfig) -> Bytes {
     let ends = [&config.watched, &config.followed].into_iter().flatten();
-    let ends = ends.map(|(_, end)| if end.is_empty() { Bytes::from_static(BEYOND_ALL_KEYS) } else { end.clone() });
+    let ends =
+        ends.map(|(_, end)| if end.is_empty() { Bytes::from_static(BEYOND_ALL_KEYS) } else { end.clone() });
     ends.max().unwrap_or_default()
 }
 

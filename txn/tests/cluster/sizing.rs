@@ -91,7 +91,8 @@ fn load_splits_a_range_unless_its_commits_would_cross() {
                     for number in 0..350 {
                         let account = format!("m{:03}.{client:02}", rng.below(1_000));
                         let history = crosses.then(|| format!("z{number:03}.{client:02}"));
-                        write(Arc::clone(&db), [account].into_iter().chain(history).collect(), Some("1")).await;
+                        write(Arc::clone(&db), [account].into_iter().chain(history).collect(), Some("1"))
+                            .await;
                         db.store().env().runtime.sleep(Duration::from_millis(4)).await;
                     }
                 })

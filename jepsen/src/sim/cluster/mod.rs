@@ -9,7 +9,7 @@ mod client;
 pub mod schedule;
 mod world;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use cairn_kv::sim::{Digest, Link, SimRng, Timeline};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{RangeId, SnapshotConfig, Store, StoreConfig};
 use cairn_server::layers;
-use cairn_txn::{CancelToken, DbConfig};
+use cairn_txn::{CancelToken, DbConfig, Sizing};
 
 use crate::history::Recorder;
 use crate::sim::on_own_thread;
@@ -69,6 +69,8 @@ pub enum Plant {
     OverlappingSnapshots,
     /// Commands go by ranges that are split since, and are accepted there.
     StaleRanges,
+    /// A range takes commands on while it is merged with the one before. With `--resize`.
+    MergeUnfrozen,
     /// Half of a commit over ranges is made visible.
     HalfCommits,
     /// A range made by a split does not know what was read before.
@@ -90,6 +92,8 @@ pub struct Plan {
     pub spares: usize,
     /// Ranges are split apart from one another, and led by different nodes.
     pub apart: bool,
+    /// Ranges split and merge by themselves, at tiny sizes, and are merged on request.
+    pub resizes: bool,
     /// Virtual milliseconds of misfortunes.
     pub ms: u64,
     /// The misfortunes; none: as the seed says.
@@ -117,6 +121,7 @@ impl Plan {
             nodes,
             spares: 0,
             apart: false,
+            resizes: false,
             ms: 8_000,
             events: None,
             clients,
@@ -139,6 +144,8 @@ pub struct Report {
     pub crashes: u64,
     /// Leases that were seen.
     pub leases: u64,
+    /// Ranges that were seen, and are no more.
+    pub merges: u64,
     /// Looks at the past that followers served.
     pub follower_reads: u64,
     /// Virtual time that passed.
@@ -164,6 +171,9 @@ pub fn run(plan: &Plan) -> Report {
         if plan.apart {
             events.extend(schedule::draw_splits_apart(plan.seed, nodes, plan.ms));
         }
+        if plan.resizes {
+            events.extend(schedule::draw_merges(plan.seed, nodes, plan.ms));
+        }
         events.sort_by_key(|event| event.at_ms);
         events
     });
@@ -174,6 +184,7 @@ pub fn run(plan: &Plan) -> Report {
         unknown: 0,
         crashes: 0,
         leases: 0,
+        merges: 0,
         follower_reads: 0,
         virtual_time: Duration::ZERO,
         digest: Default::default(),
@@ -195,6 +206,8 @@ fn run_here(plan: &Plan) -> Report {
     let (store, mut db) = configs(plan.plant);
     // Where nodes are replaced it has not been tried.
     db.reads_near = plan.spares == 0;
+    let sizing = Sizing { max_bytes: 2 << 10, look_every: Duration::from_millis(50), ..Sizing::default() };
+    db.sizing = plan.resizes.then_some(sizing);
     let world = Arc::new(World::new(plan.seed, plan.nodes, plan.spares, store, db, plan.timeline));
     let run = Run {
         recorder: Arc::new(Recorder::new(|| true)),
@@ -202,6 +215,7 @@ fn run_here(plan: &Plan) -> Report {
         clients: Arc::new(AtomicU64::new(plan.clients.len() as u64)),
         follower_reads: AtomicU64::new(0),
         leases: AtomicU64::new(0),
+        merges: AtomicU64::new(0),
         world: Arc::clone(&world),
         plan,
     };
@@ -216,6 +230,7 @@ fn run_here(plan: &Plan) -> Report {
         unknown: run.recorder.unknowns(),
         crashes: world.crashes.load(Ordering::SeqCst),
         leases: run.leases.load(Ordering::SeqCst),
+        merges: run.merges.load(Ordering::SeqCst),
         follower_reads: run.follower_reads.load(Ordering::SeqCst),
         virtual_time: Duration::from_nanos(world.outside.clock.now_nanos()),
         digest: world.outside.trace.digest(),
@@ -268,6 +283,7 @@ fn configs(plant: Option<Plant>) -> (StoreConfig, DbConfig) {
         Some(Plant::LeadApart) => store.faults.lead_apart = true,
         Some(Plant::OverlappingSnapshots) => store.faults.overlapping_snapshots = true,
         Some(Plant::StaleRanges) => (db.faults.stale_ranges, store.faults.cross_splits) = (true, true),
+        Some(Plant::MergeUnfrozen) => store.faults.merge_unfrozen = true,
         Some(Plant::HalfCommits) => db.faults.half_commits = true,
         Some(Plant::ReadBehind) => db.faults.read_behind = true,
         Some(Plant::BlindReferences) => db.faults.blind_references = true,
@@ -306,6 +322,7 @@ struct Run<'a> {
     clients: Arc<AtomicU64>,
     follower_reads: AtomicU64,
     leases: AtomicU64,
+    merges: AtomicU64,
 }
 
 impl Run<'_> {
@@ -381,9 +398,14 @@ impl Run<'_> {
     async fn watch(&self) -> String {
         let world = &self.world;
         let mut leases: BTreeMap<RangeId, u64> = BTreeMap::new();
-        let mut compared = 0;
+        let (mut compared, mut ranges) = (0, BTreeSet::new());
         loop {
             world.sleep(3).await;
+            if let Some(store) = world.serving().first().and_then(|(node, _)| world.store(*node)) {
+                let now = store.ranges();
+                ranges.extend(now.iter().map(|range| range.range));
+                self.merges.store((ranges.len() - now.iter().len()) as u64, Ordering::SeqCst);
+            }
             for captain in world.captains() {
                 let serving = world.serving_for(captain);
                 if serving.len() > 1 {
@@ -579,6 +601,16 @@ impl Run<'_> {
                     world.outside.trace.note("nemesis", || format!("split apart {}", at.escape_ascii()));
                     // It fails in the catalog, and while the lease moves.
                     runtime.spawn("split", Box::pin(async move { drop(layers.db.split_apart(&at).await) }));
+                }
+            }
+            Misfortune::Merge(range) => {
+                if let Some(layers) = world.layers(node) {
+                    let ranges = layers.store.ranges();
+                    let at = ranges.firsts().get(range as usize % ranges.firsts().len().max(1));
+                    let at = at.cloned().unwrap_or_default();
+                    world.outside.trace.note("nemesis", || format!("merge at {}", at.escape_ascii()));
+                    // It fails where a replica is behind, and between crews.
+                    runtime.spawn("merge", Box::pin(async move { drop(layers.db.merge(&at).await) }));
                 }
             }
             Misfortune::Flush => {

@@ -59,6 +59,8 @@ pub enum Misfortune {
     Split(u64),
     /// The same; what lies behind it is led by itself from then on.
     SplitApart(u64),
+    /// One of the ranges that the node has is merged with the one before.
+    Merge(u64),
     /// The engine flushes.
     Flush,
     /// All garbage is collected.
@@ -144,6 +146,20 @@ pub fn draw_splits_apart(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
         };
         events.push(Event { at_ms, node, what, for_ms: 0 });
         at_ms += rng.between(20, 400);
+    }
+    events
+}
+
+/// Where ranges are split and merged on request, in `ms` milliseconds of a cluster of `nodes`.
+pub fn draw_merges(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
+    let rng = SimRng::stream(seed, "schedule of merges");
+    let mut events = Vec::new();
+    let mut at_ms = 0;
+    while at_ms < ms {
+        let (node, key) = (rng.below(nodes as u64) as usize, rng.below(KEYS_TO_SPLIT_AT));
+        let what = if rng.one_in(2) { Misfortune::Split(key) } else { Misfortune::Merge(key) };
+        events.push(Event { at_ms, node, what, for_ms: 0 });
+        at_ms += rng.between(5, 80);
     }
     events
 }
