@@ -64,7 +64,8 @@ impl Binder<'_> {
             strict: function.strict,
             is_set: false,
         });
-        let users = self.catalog.routines(name.schema.as_deref(), &name.name);
+        let mut users = self.catalog.routines(name.schema.as_deref(), &name.name);
+        users.retain(|desc| self.check_schema(name.schema.as_deref(), desc.schema, name.position).is_ok());
         let users = users.iter().filter_map(|desc| {
             let routine = desc.routine.as_ref().filter(|routine| routine.kind() == b'f')?;
             Some(Component {
@@ -84,6 +85,9 @@ impl Binder<'_> {
     }
 
     fn no_component(&self, name: &ObjectName, given: &[TypeKind]) -> SqlError {
+        if let Err(denied) = self.settings.text.check_schema(name.schema.as_deref()) {
+            return denied;
+        }
         let message = format!("function {} does not exist", self.shown_call(&name.to_string(), given));
         SqlError::new(SqlState::UNDEFINED_FUNCTION, message)
     }

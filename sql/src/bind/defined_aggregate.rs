@@ -56,6 +56,7 @@ impl Binder<'_> {
     ) -> Result<Chosen> {
         let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
         let (element, desc) = (element_of(&fit.wanted, &given), fit.desc.clone());
+        self.use_schema(&call.name, desc.schema)?;
         self.note(|notes| notes.routines.insert(call.name.position, desc.id));
         self.needs.add(0, desc.id, Rights::EXECUTE);
         let found = self.fitted(fit, args, position)?;

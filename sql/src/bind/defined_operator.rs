@@ -25,6 +25,7 @@ impl Binder<'_> {
         // Stored text names one by its OID.
         let by_oid = schema.and_then(|schema| self.catalog.relation(schema.parse().ok()?));
         if let Some(found) = by_oid.filter(|found| found.operator.is_some() && found.name == symbol) {
+            self.check_schema(schema, found.schema, position)?;
             return Ok(Some(found));
         }
         if (self.is_stored || self.is_body) && schema.is_none() {
@@ -56,7 +57,9 @@ impl Binder<'_> {
         match chosen {
             Ok(chosen) => {
                 let place = chosen.and_then(|chosen| chosen.checked_sub(built_in));
-                Ok(place.map(|place| users.swap_remove(place)))
+                let found = place.map(|place| users.swap_remove(place));
+                found.iter().try_for_each(|found| self.check_schema(schema, found.schema, position))?;
+                Ok(found)
             }
             Err(()) => {
                 let types: Vec<String> = given.iter().map(|kind| self.shown(*kind)).collect();

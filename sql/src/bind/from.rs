@@ -269,7 +269,9 @@ impl Binder<'_> {
         };
         let id = found.id();
         self.need(id, Rights::SELECT);
-        self.use_schema(name);
+        if let Found::Table(table) = &found {
+            self.use_schema(name, table.schema)?;
+        }
         self.use_relation(&found, &relation);
         self.name_as_stored(&mut relation, id);
         Ok((plan, relation, Some(id)))

@@ -66,6 +66,7 @@ impl Binder<'_> {
         let Some(source) = self.catalog.table(name.schema.as_deref(), &name.name) else {
             return Err(self.no_relation(name));
         };
+        self.check_schema(name.schema.as_deref(), source.schema, name.position)?;
         if source.kind == RelationKind::Sequence {
             let message = format!("relation \"{}\" is invalid in LIKE clause", source.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)

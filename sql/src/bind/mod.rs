@@ -270,6 +270,7 @@ impl<'a> Binder<'a> {
         let Some((oid, domain)) = found.and_then(|oid| Some((oid, self.domain(oid)?))) else {
             return Ok((self.resolve_type(name)?, None));
         };
+        self.check_schema_of_type(name)?;
         if name.array {
             return Err(SqlError::unsupported("an array of a domain").at(name.position));
         }
@@ -302,6 +303,7 @@ impl<'a> Binder<'a> {
                 return Err(SqlError::unsupported(format!("type {missing}")).at(name.position));
             }
         }
+        self.check_schema_of_type(name)?;
         let kind = self.type_named(name.schema.as_deref(), &name.name).ok_or_else(unknown)?;
         let modifier = if name.modifiers.is_empty() {
             -1
@@ -318,6 +320,12 @@ impl<'a> Binder<'a> {
         let ty = Type { kind, modifier };
         self.note(|notes| notes.types.insert(name.position, (ty, None)));
         Ok(ty)
+    }
+
+    fn check_schema_of_type(&self, name: &TypeName) -> Result<()> {
+        let said = name.schema.as_deref();
+        let schema = said.and_then(|said| self.catalog.schema_oid(said));
+        schema.map_or(Ok(()), |schema| self.check_schema(said, schema, name.position))
     }
 
     fn domain_named(&self, name: &TypeName) -> Option<Oid> {

@@ -1,10 +1,12 @@
 //! Which rights a statement takes, and whose: see [`crate::plan::needs`].
 
 use super::Binder;
+use super::coerce::at;
 use super::target::Target;
 use crate::ast::ObjectName;
 use crate::catalog::privilege::Rights;
 use crate::catalog::{Oid, TableDesc};
+use crate::error::Result;
 
 impl Binder<'_> {
     /// Whose rights count for what is being bound: in the query of a view its owner's. 0: those of who runs the statement.
@@ -27,11 +29,22 @@ impl Binder<'_> {
         self.needs.add_column(self.on_behalf(), column, rights);
     }
 
-    /// A name is looked for in a schema that it says.
-    pub(super) fn use_schema(&mut self, name: &ObjectName) {
-        if let Some(schema) = name.schema.as_ref().and_then(|schema| self.catalog.schema_oid(schema)) {
+    /// A name has led to something in a schema, for which the plan takes the right where the name says it.
+    pub(super) fn use_schema(&mut self, name: &ObjectName, schema: Oid) -> Result<()> {
+        if let Some(said) = name.schema.as_ref().and_then(|said| self.catalog.schema_oid(said)) {
             let position = self.within.is_empty().then_some(name.position);
-            self.needs.add_schema(self.on_behalf(), schema, position);
+            self.needs.add_schema(self.on_behalf(), said, position);
+        }
+        self.check_schema(name.schema.as_deref(), schema, name.position)
+    }
+
+    /// Fails where a name that has `said` a schema, or an OID, leads into one that the role may not use. That is asked at once:
+    /// what is defined with the name has no plan, and keeps the OID.
+    pub(super) fn check_schema(&self, said: Option<&str>, schema: Oid, position: usize) -> Result<()> {
+        let is_asked = said.is_some() && !self.is_stored && !self.is_body;
+        match self.settings.text.names.as_ref().filter(|_| is_asked) {
+            Some(names) => names.check_schema(schema).map_err(|error| at(error, position)),
+            None => Ok(()),
         }
     }
 

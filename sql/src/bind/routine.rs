@@ -174,6 +174,7 @@ impl Binder<'_> {
             Ok(Some(n)) if n < built_in => Ok(None),
             Ok(Some(n)) => {
                 let fit = fits.swap_remove(n - built_in);
+                self.use_schema(&call.name, fit.desc.schema)?;
                 self.note(|notes| notes.routines.insert(call.name.position, fit.desc.id));
                 // Also in a view it is called by who runs the statement.
                 self.needs.add(0, fit.desc.id, Rights::EXECUTE);
@@ -505,6 +506,7 @@ impl Binder<'_> {
             if let Some(fit) = Fit::new(desc, inputs.len(), &names, call.variadic)
                 && matches!(choose(std::slice::from_ref(&fit.wanted), &kinds, self.casts()), Ok(Some(_)))
             {
+                self.use_schema(&call.name, desc.schema)?;
                 let call = self.fitted(fit, inputs, position)?;
                 return Ok((call.called, call.args));
             }

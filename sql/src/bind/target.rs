@@ -217,7 +217,7 @@ impl Binder<'_> {
     /// What a name stands for that is to be changed.
     pub(super) fn target(&mut self, name: &ObjectName, verb: Verb) -> Result<Target> {
         let found = self.changed_relation(name)?;
-        self.use_schema(name);
+        self.use_schema(name, found.schema)?;
         self.target_of(found, name.only, verb, true)
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::change::column_position;
+use super::coerce::NOWHERE;
 use super::inherit::Heritage;
 use super::like::Copied;
 use super::reference::Changes;
@@ -506,6 +507,7 @@ impl Binder<'_> {
         let Some(table) = table.filter(|t| t.kind == RelationKind::Table) else {
             return Err(self.no_relation(name));
         };
+        self.check_schema(name.schema.as_deref(), table.schema, NOWHERE)?;
         if table.is_partitioned() && !copy.from {
             let message = format!("cannot copy from partitioned table \"{}\"", table.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)

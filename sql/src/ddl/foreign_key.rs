@@ -59,14 +59,17 @@ impl Ddl<'_> {
             let message = format!("constraints on {kind} tables may reference only {kind} tables");
             return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
         }
-        let parent = if parent.id == table.id { Some(table.clone()) } else { self.lock(parent.id).await? };
-        let parent = parent.ok_or_else(missing)?;
         let mut needs = Needs::default();
+        needs.add(0, parent.schema, Rights::USAGE);
         needs.add(0, parent.id, Rights::REFERENCES);
         for column in parent.columns.iter().filter(|c| new.referenced.iter().any(|name| name.name == c.name))
         {
             needs.add_column(0, (parent.id, column.attnum), Rights::REFERENCES);
         }
+        // Who may not refer to it makes nobody wait; and the right may go meanwhile.
+        needs.check(&self.catalog(), self.acting.current.id)?;
+        let parent = if parent.id == table.id { Some(table.clone()) } else { self.lock(parent.id).await? };
+        let parent = parent.ok_or_else(missing)?;
         needs.check(&self.catalog(), self.acting.current.id)?;
         let key = self.describe_key(table, columns, &parent, new).await?;
         let mut changed = (**table).clone();

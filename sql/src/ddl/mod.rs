@@ -448,6 +448,7 @@ impl Ddl<'_> {
     ) -> Result<Arc<TableDesc>> {
         loop {
             let Some(found) = self.find(name) else { return Err(self.undefined(name)) };
+            self.may(found.schema, Rights::USAGE)?;
             if !is_table(&found) {
                 return Err(not_a("table", &found.name));
             }

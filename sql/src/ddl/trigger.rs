@@ -172,6 +172,7 @@ impl Ddl<'_> {
     /// The function that a trigger is to run.
     fn trigger_function(&self, create: &CreateTrigger) -> Result<Oid> {
         let (catalog, name) = (self.catalog(), &create.function);
+        self.eval.text.check_schema(name.schema.as_deref())?;
         let found = self.in_path_of_routines(name, |schema| {
             let mut routines = catalog.find_routines(schema, &name.name);
             let is_plain = |desc: &&std::sync::Arc<TableDesc>| {

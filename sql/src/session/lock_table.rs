@@ -44,6 +44,7 @@ impl Session {
         };
         for name in &lock.tables {
             let mode = Mode { strength: lock.strength, enough, waits: !lock.nowait, only: name.only };
+            self.derived().text.check_schema(name.schema.as_deref())?;
             let mut locked = None;
             loop {
                 let View { catalog, search_path, .. } = &*self.derived().view;

@@ -25,6 +25,7 @@ use crate::catalog::system::{
     CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
 };
 use crate::catalog::{Catalog, CatalogReader, Oid, RelationKind, TableDesc, oids};
+use crate::plan::needs::Needs;
 use crate::role::{Acting, Roles};
 use crate::storage::size;
 use crate::types::context::ObjectNames;
@@ -348,6 +349,12 @@ impl Source {
 }
 
 impl ObjectNames for Source {
+    fn check_schema(&self, oid: u32) -> Result<()> {
+        let mut needs = Needs::default();
+        needs.add(0, oid, Rights::USAGE);
+        needs.check(&self.of_rights(), self.0.acting.current.id)
+    }
+
     fn relation_name(&self, oid: u32) -> Option<String> {
         if let Some(view) = crate::catalog::system::all_views().find(|v| v.oid == oid) {
             return Some(match view.schema {

@@ -83,6 +83,11 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         None
     }
+    /// Fails where the role may not look for names in a schema.
+    fn check_schema(&self, oid: u32) -> Result<()> {
+        let _ = oid;
+        Ok(())
+    }
 }
 
 /// Order of the fields in a date like `02/03/2004`.
@@ -175,6 +180,14 @@ impl TextContext {
     /// The name of a schema.
     pub fn schema_name(&self, oid: u32) -> Option<String> {
         self.names.as_ref()?.schema_name(oid)
+    }
+
+    /// Fails where the role may not look for names in the schema that a name says, if it does.
+    pub fn check_schema(&self, said: Option<&str>) -> Result<()> {
+        let Some((said, names)) = said.zip(self.names.as_ref()).filter(|_| !self.is_stored) else {
+            return Ok(());
+        };
+        names.schema_oid(said).map_or(Ok(()), |schema| names.check_schema(schema))
     }
 
     /// The name of a domain.

@@ -388,6 +388,7 @@ fn parse_reg(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> 
         [_, schema, object] => (Some(schema.as_str()), object.as_str()),
         _ => return undefined(SqlState::SYNTAX_ERROR, format!("improper qualified name: {text}")),
     };
+    context.check_schema(schema)?;
     let names = context.names.as_deref();
     match kind {
         TypeKind::Regclass => match names.and_then(|n| n.relation_oid(schema, object)) {
