@@ -502,7 +502,7 @@ impl ReferencePlan {
 
     fn missing(&self, table: &TableDesc, row: &[Datum], text: &TextContext) -> SqlError {
         let described = describe(table, &self.columns, row, text);
-        let detail = format!("Key {described} is not present in table \"{}\".", self.parent.name);
+        let detail = format!("Key{described} is not present in table \"{}\".", self.parent.name);
         self.violation(table, text).detail(detail)
     }
 
@@ -528,15 +528,18 @@ fn violation(message: String, table: &TableDesc, key: &ForeignKeyDesc, text: &Te
     error
 }
 
-/// `(a, b)=(1, x)`, as in details.
+/// ` (a, b)=(1, x)`, as in details; nothing for a role that could not read it.
 fn describe(table: &TableDesc, columns: &[usize], row: &[Datum], text: &TextContext) -> String {
+    if !columns.iter().all(|column| text.may_see(table.id, table.columns[*column].attnum)) {
+        return String::new();
+    }
     let names: Vec<&str> = columns.iter().map(|column| table.columns[*column].name.as_str()).collect();
     let value = |column: &usize| {
         let shown = text_of(&row[*column], table.columns[*column].ty, text);
         shown.map_or("null".to_owned(), |shown| shown.to_string())
     };
     let values: Vec<String> = columns.iter().map(value).collect();
-    format!("({})=({})", names.join(", "), values.join(", "))
+    format!(" ({})=({})", names.join(", "), values.join(", "))
 }
 
 impl ReferrerPlan {
@@ -736,7 +739,7 @@ impl Links {
             table.name, key.name, child.name
         );
         let described = describe(table, columns, &gone.old, text);
-        let detail = format!("Key {described} is still referenced from table \"{}\".", child.name);
+        let detail = format!("Key{described} is still referenced from table \"{}\".", child.name);
         violation(message, child, key, text).detail(detail)
     }
 

@@ -364,7 +364,27 @@ impl TableWriter {
 
     /// An error with the row that it is about.
     fn about(&self, error: SqlError, row: &[Datum], text: &TextContext) -> SqlError {
-        self.discreet(error.detail(format!("Failing row contains ({}).", self.describe_row(row, text))))
+        let shown = || self.table.columns.iter().zip(row).filter(|(column, _)| !column.hidden);
+        let seen: Vec<_> = shown().filter(|(column, _)| self.may_see(column, text)).collect();
+        let values = describe_row(&seen, text);
+        let detail = match seen.len() {
+            count if count == shown().count() => format!("Failing row contains ({values})."),
+            0 => return error,
+            _ => {
+                let names: Vec<&str> = seen.iter().map(|(column, _)| column.name.as_str()).collect();
+                format!("Failing row contains ({}) = ({values}).", names.join(", "))
+            }
+        };
+        self.discreet(error.detail(detail))
+    }
+
+    /// Whether the role may read one of its columns in the table that the statement names.
+    fn may_see(&self, column: &ColumnDesc, text: &TextContext) -> bool {
+        let named = self.named.columns.iter().find(|named| named.name == column.name);
+        match named {
+            Some(named) => text.may_see(self.named.id, named.attnum),
+            None => text.may_see(self.table.id, column.attnum),
+        }
     }
 
     /// An error, without the values that it tells where policies hold back rows.
@@ -373,24 +393,6 @@ impl TableWriter {
             error.fields_mut().detail = None;
         }
         error
-    }
-
-    /// A row's values as PostgreSQL shows them in details.
-    fn describe_row(&self, row: &[Datum], text: &TextContext) -> String {
-        const LONGEST: usize = 64;
-        let columns = self.table.columns.iter().zip(row).filter(|(c, _)| !c.hidden);
-        let values = columns.map(|(column, value)| match text_of(value, column.ty, text) {
-            None => "null".to_owned(),
-            Some(shown) if shown.len() <= LONGEST => shown.to_string(),
-            Some(shown) => {
-                let mut end = LONGEST;
-                while !shown.is_char_boundary(end) {
-                    end -= 1;
-                }
-                format!("{}...", &shown[..end])
-            }
-        });
-        values.collect::<Vec<_>>().join(", ")
     }
 
     /// The index (by position) in which a row to be inserted meets another, with that row's encoded
@@ -741,8 +743,30 @@ impl TableWriter {
         fields.schema = text.schema_name(self.table.schema);
         fields.table = Some(self.table.name.clone());
         fields.constraint = Some(index.name.clone());
+        let mut columns = self.table.columns.iter().enumerate();
+        let is_in_key = |at: usize| index.uses(&self.table, at) && !index.included.contains(&at);
+        if columns.any(|(at, column)| is_in_key(at) && !self.may_see(column, text)) {
+            fields.detail = None;
+        }
         self.discreet(error)
     }
+}
+
+/// A row's values as PostgreSQL shows them in details.
+fn describe_row(row: &[(&ColumnDesc, &Datum)], text: &TextContext) -> String {
+    const LONGEST: usize = 64;
+    let values = row.iter().map(|(column, value)| match text_of(value, column.ty, text) {
+        None => "null".to_owned(),
+        Some(shown) if shown.len() <= LONGEST => shown.to_string(),
+        Some(shown) => {
+            let mut end = LONGEST;
+            while !shown.is_char_boundary(end) {
+                end -= 1;
+            }
+            format!("{}...", &shown[..end])
+        }
+    });
+    values.collect::<Vec<_>>().join(", ")
 }
 
 /// Writes entries of an inverted index.

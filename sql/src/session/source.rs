@@ -355,6 +355,10 @@ impl ObjectNames for Source {
         needs.check(&self.of_rights(), self.0.acting.current.id)
     }
 
+    fn may_see(&self, table: u32, attnum: i16) -> bool {
+        self.0.catalog.get(table).is_none_or(|table| !self.is_held(table) && self.may_read(table, attnum))
+    }
+
     fn relation_name(&self, oid: u32) -> Option<String> {
         if let Some(view) = crate::catalog::system::all_views().find(|v| v.oid == oid) {
             return Some(match view.schema {

@@ -88,6 +88,11 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         Ok(())
     }
+    /// Whether the role may read a column in all rows of a table.
+    fn may_see(&self, table: u32, attnum: i16) -> bool {
+        let _ = (table, attnum);
+        true
+    }
 }
 
 /// Order of the fields in a date like `02/03/2004`.
@@ -188,6 +193,11 @@ impl TextContext {
             return Ok(());
         };
         names.schema_oid(said).map_or(Ok(()), |schema| names.check_schema(schema))
+    }
+
+    /// Whether errors may tell what a column of a table holds.
+    pub fn may_see(&self, table: u32, attnum: i16) -> bool {
+        self.names.as_ref().is_none_or(|names| names.may_see(table, attnum))
     }
 
     /// The name of a domain.
