@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 
 use super::spill::{Buffer, TempSpace};
 use crate::batch::{Batch, Column};
+use crate::catalog::Oid;
 use crate::expr::course::{Course, Wanted};
 use crate::expr::{Called, EvalContext, Program};
-use crate::session::{Firing, Session, SqlNode};
+use crate::session::{Caller, Firing, Session, SqlNode};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
@@ -63,6 +64,19 @@ impl Context<'_> {
 
     fn take_back(&mut self) {
         self.session.as_mut().expect("it was lent to it").get_mut().exchange(self.txn);
+    }
+
+    /// Routines run as the owner of a table until [`Context::act_again`]; `None`: there are none, or they do so anyway.
+    pub(super) fn act_as(&mut self, owner: Oid) -> Option<Caller> {
+        let session = self.session.as_mut()?.get_mut();
+        (session.current_role() != owner).then(|| session.act_as(owner))
+    }
+
+    /// They run as before.
+    pub(super) fn act_again(&mut self, caller: Option<Caller>) {
+        if let Some((session, caller)) = self.session.as_mut().zip(caller) {
+            session.get_mut().act_again(caller);
+        }
     }
 
     /// The value of a function.

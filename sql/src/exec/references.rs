@@ -682,6 +682,24 @@ impl Links {
         }
         let keys: Vec<Bytes> = gone.iter().map(|gone| gone.key.clone()).collect();
         let now = lock_gone(cx, &keys).await?;
+        for gone in gone.chunk_by(|a, b| a.referrer.child.owner == b.referrer.child.owner) {
+            // Whoever has a table that refers here must not get the rights of who changes this one, by its triggers, defaults
+            // or checks.
+            let caller = cx.act_as(gone[0].referrer.child.owner);
+            let done = self.act_on_rows(cx, gone, now, events).await;
+            cx.act_again(caller);
+            done?;
+        }
+        Ok(())
+    }
+
+    async fn act_on_rows(
+        &self,
+        cx: &mut Context<'_>,
+        gone: &[Gone<'_>],
+        now: Timestamp,
+        events: &mut Events,
+    ) -> Result<()> {
         for gone in gone {
             let referrer = gone.referrer;
             let child = self.tables.get(&referrer.child.id);

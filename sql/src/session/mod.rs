@@ -82,6 +82,7 @@ pub use past::snapshot_name;
 use plan_cache::{Compiled, PlanCache};
 use portal::Portal;
 use replay::Journal;
+pub(crate) use role::Caller;
 pub use role::Credentials;
 use role::{acting, begin_with, check_identity};
 use routine::Routines;

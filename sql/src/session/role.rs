@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_txn::CancelToken;
 
 use super::settings::Settings;
-use super::{Session, SqlNode};
+use super::{Derived, Session, SqlNode};
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
 use crate::catalog::{Catalog, Oid, TableDesc};
@@ -165,7 +165,25 @@ pub(super) fn is_identity(name: &str) -> bool {
     matches!(Settings::canonical_name(name), "role" | "session_authorization")
 }
 
+/// Who a session has acted as before it acts as an owner, with what was derived for that one.
+pub(crate) struct Caller(Option<Oid>, Option<Derived>);
+
 impl Session {
+    /// The role whose rights count.
+    pub(crate) fn current_role(&mut self) -> Oid {
+        self.derived().view.acting.current.id
+    }
+
+    /// The rights of the owner of something count from now on, and nobody can take another role.
+    pub(crate) fn act_as(&mut self, owner: Oid) -> Caller {
+        Caller(self.definer.replace(owner), self.derived.take())
+    }
+
+    /// Those of who has called count again.
+    pub(crate) fn act_again(&mut self, Caller(definer, derived): Caller) {
+        (self.definer, self.derived) = (definer, derived);
+    }
+
     /// Changes who the session is.
     pub(super) async fn set_identity(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
         if self.definer.is_some() {

@@ -32,10 +32,9 @@ impl Session {
         let between = if before.is_empty() { "" } else { ", " };
         let path = format!("{}{between}{before}", quote_identifier(&name));
         self.settings.set("search_path", Some(&path), true)?;
-        // What was derived for who has called is right again afterwards.
-        let caller = (self.definer.replace(owner), self.derived.take());
+        let caller = self.act_as(owner);
         let made = self.create_elements(&name, &new.elements, sink).await;
-        (self.definer, self.derived) = caller;
+        self.act_again(caller);
         self.settings.restore(&saved);
         made.map(|()| tag)
     }

@@ -679,9 +679,9 @@ impl Session {
         }
         if let Some(view) = refreshed {
             // Its functions run as its owner, whoever refreshes it.
-            let caller = (self.definer.replace(view.owner), self.derived.take());
+            let caller = self.act_as(view.owner);
             let filled = Box::pin(self.refill(&view)).await;
-            (self.definer, self.derived) = caller;
+            self.act_again(caller);
             filled?;
         }
         let tag = match created {

@@ -169,8 +169,7 @@ impl Session {
         let settings = described.map_or(Vec::new(), |described| described.settings.clone());
         let saved = (!settings.is_empty()).then(|| self.settings.save());
         let definer = desc.as_ref().filter(|_| described.is_some_and(|described| described.is_definer));
-        // What was derived for who has called is right again afterwards.
-        let caller = definer.map(|desc| (self.definer.replace(desc.owner), self.derived.take()));
+        let caller = definer.map(|desc| self.act_as(desc.owner));
         let mut outcome = Ok(());
         for (name, value) in &settings {
             if outcome.is_ok() {
@@ -183,8 +182,8 @@ impl Session {
             }
             outcome = self.run_frame(frame).await;
         }
-        if let Some((definer, derived)) = caller {
-            (self.definer, self.derived) = (definer, derived);
+        if let Some(caller) = caller {
+            self.act_again(caller);
         }
         if let Some(saved) = saved {
             self.settings.restore(&saved);
