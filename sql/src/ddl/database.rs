@@ -26,20 +26,24 @@ impl Ddl<'_> {
     /// CREATE DATABASE.
     pub async fn create_database(&mut self, new: &CreateDatabase) -> Result<()> {
         let current = self.acting.current.clone();
-        if !current.is_superuser && !current.creates_databases {
-            return Err(denied("permission denied to create database"));
-        }
+        self.must_create_databases("create")?;
         let name = &new.name.name;
         let owner = match &new.owner {
-            Some(owner) => self.named(owner)?.id,
-            None => current.id,
+            Some(owner) => self.named(owner)?,
+            None => current.clone(),
         };
+        if !self.catalog().acts_for(current.id, owner.id) {
+            return Err(denied(format!("must be member of role \"{}\"", owner.name)));
+        }
         let template = new.template.as_deref().unwrap_or("template1");
         let catalog = self.whole_catalog();
         let Some(source) = catalog.database_named(template) else {
             let message = format!("template database \"{template}\" does not exist");
             return Err(SqlError::new(SqlState::INVALID_CATALOG_NAME, message));
         };
+        if !source.database.as_ref().is_some_and(|described| described.is_template) && !self.owns(source) {
+            return Err(denied(format!("permission denied to copy database \"{template}\"")));
+        }
         // Nobody fills it meanwhile.
         let source = self.lock(source.id).await?.ok_or_else(|| no_database(template))?;
         let is_filled = |object: &TableDesc| {
@@ -59,7 +63,7 @@ impl Ddl<'_> {
             connection_limit: new.options.connection_limit.unwrap_or(-1),
             settings: Vec::new(),
         };
-        let described = namespace(id, 0, name, RelationKind::Database, owner);
+        let described = namespace(id, 0, name, RelationKind::Database, owner.id);
         self.put(TableDesc { database: Some(database), ..described }).await?;
         // Those of the template.
         for schema in catalog.all().filter(|s| s.kind == RelationKind::Schema && s.schema == source.id) {
@@ -80,6 +84,7 @@ impl Ddl<'_> {
         let mut changed = (*database).clone();
         match &alter.change {
             DatabaseChange::Namespace(NamespaceChange::RenameTo(to)) => {
+                self.must_create_databases("rename")?;
                 if database.id == self.catalog().database {
                     let message = "current database cannot be renamed";
                     return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
@@ -91,7 +96,10 @@ impl Ddl<'_> {
                 changed.name = to.name.clone();
             }
             DatabaseChange::Namespace(NamespaceChange::OwnerTo(role)) => {
-                changed = self.owned_by(&database, role)?
+                changed = self.owned_by(&database, role)?;
+                if changed.owner != database.owner {
+                    self.must_create_databases("change owner of")?;
+                }
             }
             DatabaseChange::Options(options) => {
                 let described = changed.database.get_or_insert_default();
@@ -143,6 +151,13 @@ impl Ddl<'_> {
             }
             (None, None) => Err(SqlError::unsupported("a setting of all roles in all databases")),
         }
+    }
+
+    /// Fails for a role without CREATEDB, which is about to do something to a database.
+    fn must_create_databases(&self, what: &str) -> Result<()> {
+        let current = &self.acting.current;
+        let may = current.is_superuser || current.creates_databases;
+        if may { Ok(()) } else { Err(denied(format!("permission denied to {what} database"))) }
     }
 
     /// Fails for a setting that only superusers change: sessions begin with it without being asked.

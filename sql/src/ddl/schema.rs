@@ -46,6 +46,7 @@ impl Ddl<'_> {
         let mut changed = (*schema).clone();
         match &alter.change {
             NamespaceChange::RenameTo(to) => {
+                self.may(schema.schema, Rights::CREATE)?;
                 check_name(&to.name)?;
                 if !self.lock_name(schema.schema, &to.name).await? {
                     let message = format!("schema \"{}\" already exists", to.name);
