@@ -211,9 +211,7 @@ impl Ddl<'_> {
     async fn own_database(&mut self, name: &str) -> Result<Arc<TableDesc>> {
         let found = self.catalog().database_named(name).map(|found| found.id);
         let found = found.ok_or_else(|| no_database(name))?;
-        let database = self.lock(found).await?.ok_or_else(|| no_database(name))?;
-        self.must_own(&database)?;
-        Ok(database)
+        self.lock_own(found).await?.ok_or_else(|| no_database(name))
     }
 
     /// Waits for a while until no session is in a database, or has them end.

@@ -27,8 +27,16 @@ impl Ddl<'_> {
     pub async fn grant_rights(&mut self, grant: &GrantRights) -> Result<()> {
         let grantees = self.grantees(grant)?;
         for object in self.granted_objects(grant)? {
-            let Some(object) = self.lock(object).await? else { continue };
-            self.grant_on(&object, grant, &grantees).await?;
+            let (catalog, current) = (self.catalog(), self.acting.current.id);
+            let Some(seen) = catalog.get(object) else { continue };
+            let mut parts = seen.grants.keys().chain([&Part::Whole]);
+            if parts.all(|part| catalog.grantable(current, seen, *part).is_none()) {
+                // Who has nothing to grant is told so, and makes nobody wait.
+                self.granted(seen, grant, &grantees)?;
+            } else if let Some(object) = self.lock(object).await? {
+                let changed = self.granted(&object, grant, &grantees)?;
+                self.put(changed).await?;
+            }
         }
         Ok(())
     }
@@ -91,12 +99,13 @@ impl Ddl<'_> {
         Ok(found)
     }
 
-    pub(super) async fn grant_on(
+    /// An object with the rights that a statement leaves.
+    fn granted(
         &mut self,
         object: &TableDesc,
         statement: &GrantRights,
         grantees: &[Oid],
-    ) -> Result<()> {
+    ) -> Result<TableDesc> {
         let mut changed = object.clone();
         // Views are tables here.
         let word = if object.kind == RelationKind::Sequence || !object.kind.is_relation() {
@@ -123,8 +132,7 @@ impl Ddl<'_> {
             let part = Part::Column(object.columns[position].attnum);
             self.change_list(&mut changed, part, rights, is_all, statement, grantees)?;
         }
-        self.put(changed).await?;
-        Ok(())
+        Ok(changed)
     }
 
     /// Changes who has which rights on an object or one of its columns.
@@ -362,8 +370,7 @@ impl Ddl<'_> {
             return self.comment_on_role(role, comment.text.clone()).await;
         }
         let ObjectRef { object, part } = self.commented(&comment.on)?;
-        let Some(object) = self.lock(object).await? else { return Ok(()) };
-        self.must_own(&object)?;
+        let Some(object) = self.lock_own(object).await? else { return Ok(()) };
         let mut changed = (*object).clone();
         match &comment.text {
             Some(text) => changed.comments.insert(part, text.clone()),
@@ -469,7 +476,15 @@ impl Ddl<'_> {
         Err(denied(format!("must be owner of {} {}", object.word(), object.name)))
     }
 
-    /// The same, for one of its indexes.
+    /// Locks an object that the current role owns. Who does not is refused at once, and makes nobody wait.
+    pub(super) async fn lock_own(&mut self, id: Oid) -> Result<Option<Arc<TableDesc>>> {
+        self.catalog().get(id).map_or(Ok(()), |object| self.must_own(object))?;
+        let locked = self.lock(id).await?;
+        locked.as_ref().map_or(Ok(()), |object| self.must_own(object))?;
+        Ok(locked)
+    }
+
+    /// Fails unless the current role owns the table of an index.
     pub(super) fn must_own_index(&self, table: &TableDesc, name: &str) -> Result<()> {
         if self.owns(table) { Ok(()) } else { Err(denied(format!("must be owner of index {name}"))) }
     }

@@ -132,10 +132,9 @@ impl Ddl<'_> {
     /// ALTER OPERATOR.
     pub async fn alter_operator(&mut self, alter: &AlterOperator) -> Result<()> {
         let found = self.named_operator(&alter.operator, "ALTER")?;
-        let Some(found) = self.lock(found.id).await? else {
+        let Some(found) = self.lock_own(found.id).await? else {
             return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, "operator does not exist"));
         };
-        self.must_own(&found)?;
         let mut changed = (*found).clone();
         let operator = changed.operator.as_mut().expect("it is one");
         match &alter.change {

@@ -72,8 +72,7 @@ impl Ddl<'_> {
                 let message = format!("function \"{name}\" already exists with same argument types");
                 return Err(SqlError::new(DUPLICATE_FUNCTION, message));
             }
-            let Some(old) = self.lock(old.id).await? else { continue };
-            self.must_own(&old)?;
+            let Some(old) = self.lock_own(old.id).await? else { continue };
             self.check_replacement(&old, &routine)?;
             self.check_kept_values(&old, &routine)?;
             self.put(TableDesc { routine: Some(routine), ..(*old).clone() }).await?;
@@ -242,10 +241,9 @@ impl Ddl<'_> {
     ) -> Result<()> {
         let found = self.find_routine(alter.kind, &alter.routine, signature)?;
         let found = found.ok_or_else(|| self.no_routine(alter.kind, &alter.routine, signature))?;
-        let Some(found) = self.lock(found.id).await? else {
+        let Some(found) = self.lock_own(found.id).await? else {
             return Err(self.no_routine(alter.kind, &alter.routine, signature));
         };
-        self.must_own(&found)?;
         let mut changed = (*found).clone();
         let routine = changed.routine.as_mut().expect("it is one");
         match &alter.change {

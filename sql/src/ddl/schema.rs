@@ -41,8 +41,7 @@ impl Ddl<'_> {
     pub async fn alter_schema(&mut self, alter: &AlterSchema) -> Result<()> {
         let missing = || no_schema(&alter.name.name);
         let found = self.catalog().schema_named(&alter.name.name).ok_or_else(missing)?;
-        let schema = self.lock(found).await?.ok_or_else(missing)?;
-        self.must_own(&schema)?;
+        let schema = self.lock_own(found).await?.ok_or_else(missing)?;
         let mut changed = (*schema).clone();
         match &alter.change {
             NamespaceChange::RenameTo(to) => {
@@ -71,8 +70,7 @@ impl Ddl<'_> {
                     return Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message));
                 }
                 Some(schema) => {
-                    if let Some(schema) = self.lock(schema).await? {
-                        self.must_own(&schema)?;
+                    if let Some(schema) = self.lock_own(schema).await? {
                         roots.push(ObjectRef::whole(schema.id));
                     }
                 }

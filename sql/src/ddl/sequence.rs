@@ -84,9 +84,8 @@ impl Ddl<'_> {
             self.notice(SqlState::SUCCESS, message);
             return Ok(());
         };
-        let Some(table) = self.lock(found.id).await? else { return Err(self.undefined(&alter.name)) };
+        let Some(table) = self.lock_own(found.id).await? else { return Err(self.undefined(&alter.name)) };
         let Some(sequence) = &table.sequence else { return Err(not_a("sequence", &table.name)) };
-        self.must_own(&table)?;
         let options = match &alter.change {
             SequenceChange::Options(options) => &**options,
             SequenceChange::OwnerTo(role) => return self.set_owner(&table, role).await,

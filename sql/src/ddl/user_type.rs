@@ -124,11 +124,10 @@ impl Ddl<'_> {
             SqlState::DEPENDENT_OBJECTS => SqlError::unsupported("ALTER TYPE of a built-in type"),
             _ => error,
         })?;
-        let Some(found) = self.lock(found.id).await? else { return Err(undefined(&alter.name)) };
         if alter.is_domain && found.domain().is_none() {
             return Err(not_a("domain", &found.name));
         }
-        self.must_own(&found)?;
+        let Some(found) = self.lock_own(found.id).await? else { return Err(undefined(&alter.name)) };
         let mut changed = (*found).clone();
         match &alter.change {
             TypeChange::SetDefault(default) => {
@@ -227,10 +226,11 @@ impl Ddl<'_> {
                 }
                 found => found?,
             };
-            let Some(found) = self.lock(found.id).await? else { return Err(undefined(name)) };
             if domains && found.domain().is_none() {
                 return Err(not_a("domain", &found.name));
             }
+            self.may_drop(&found)?;
+            let Some(found) = self.lock(found.id).await? else { return Err(undefined(name)) };
             self.may_drop(&found)?;
             roots.push(ObjectRef::whole(found.id));
         }

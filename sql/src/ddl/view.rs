@@ -29,7 +29,7 @@ impl Ddl<'_> {
         let old = match self.catalog().find(schema, name).map(|found| (found.id, found.is_view())) {
             Some(_) if !new.or_replace => return Err(exists(name)),
             Some((_, false)) => return Err(not_a("view", name)),
-            Some((id, true)) => self.lock(id).await?,
+            Some((id, true)) => self.lock_own(id).await?,
             None if !is_free => return Err(exists(name)),
             None => None,
         };
@@ -40,7 +40,6 @@ impl Ddl<'_> {
         let mut columns = new.columns.clone();
         let view = match &old {
             Some(old) => {
-                self.must_own(old)?;
                 check_columns(&old.columns, &columns, self)?;
                 if columns.len() > old.columns.len() {
                     self.check_copies(old)?;
@@ -92,10 +91,8 @@ impl Ddl<'_> {
             }
             _ => return Err(not_a("table or materialized view", name)),
         }
-        self.must_own(&found)?;
-        let view = self.lock(found.id).await?;
+        let view = self.lock_own(found.id).await?;
         let view = view.ok_or_else(|| self.undefined(&refresh.name))?;
-        self.must_own(&view)?;
         let was_empty = view.view.as_ref().is_some_and(|view| view.is_empty);
         if refresh.concurrently && (was_empty || refresh.no_data) {
             let message = "CONCURRENTLY cannot be used when the materialized view is not populated";
