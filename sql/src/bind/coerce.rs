@@ -3,6 +3,7 @@
 use super::Binder;
 use super::casts::Casts;
 use super::open::{concrete, element_of, is_over_ranges, is_wider, polymorphic_ok, result_type};
+use crate::catalog::absent;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::{EvalContext, Scalar};
 use crate::func::{
@@ -151,6 +152,10 @@ impl Binder<'_> {
     ) -> Result<Scalar> {
         match self.try_coerce(scalar, to, context, position)? {
             Ok(scalar) => Ok(scalar),
+            Err(from) if absent::is_cast(from.kind, to.kind) => {
+                let what = format!("a cast from {} to {}", self.shown(from.kind), self.shown(to.kind));
+                Err(at(SqlError::unsupported(what), position))
+            }
             Err(from) => {
                 let verb = if context == CastContext::Explicit { "cast" } else { "convert" };
                 let message = format!("cannot {verb} type {} to {}", self.shown(from.kind), self.shown(to));
@@ -429,6 +434,9 @@ impl Binder<'_> {
                     [left, right] => format!("{left} {symbol} {right}"),
                     _ => unreachable!("operators have one or two operands"),
                 };
+                if outcome.is_ok() && absent::is_operator(symbol, given) {
+                    return Err(at(SqlError::unsupported(format!("operator {shown}")), position));
+                }
                 Err(at(
                     if outcome.is_err() {
                         SqlError::new(SqlState::AMBIGUOUS_FUNCTION, format!("operator is not unique: {shown}"))

@@ -232,7 +232,15 @@ impl Binder<'_> {
             None => self.relation_named(name)?,
         };
         let (plan, mut relation) = match &found {
-            Found::System(view) => system_scan(view),
+            Found::System(view) => match self.locking.iter().find(|clause| chooses(clause, called)) {
+                // Its rows are made for who reads them, and a lock would keep nobody from changing what they show. Nor
+                // does it in PostgreSQL's views of sessions and locks.
+                Some(clause) if view.is_table() => {
+                    let what = format!("{} of {}", clause.words, view.name);
+                    return Err(SqlError::unsupported(what).at(clause.position));
+                }
+                _ => system_scan(view),
+            },
             Found::Table(table) if table.kind == RelationKind::Sequence => {
                 let plan = self.view(&self.as_view(table), called, name.position)?;
                 let relation = relation_of(&table.name, &plan.schema);

@@ -7,7 +7,8 @@ use super::open::{concrete, element_of, result_type};
 use super::routine::Fit;
 use super::scope::{AGGREGATED, Clause};
 use crate::ast::FunctionCall;
-use crate::catalog::extension::{has_function, lacks_function};
+use crate::catalog::absent;
+use crate::catalog::extension::has_function;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::{
@@ -194,7 +195,8 @@ impl Binder<'_> {
         names: impl Iterator<Item = &'n str>,
         position: usize,
     ) -> SqlError {
-        if lacks_function(name) && self.catalog.routines(None, name).is_empty() {
+        let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
+        if absent::is_function(name, &given) && self.catalog.routines(None, name).is_empty() {
             return SqlError::unsupported(format!("function {name}")).at(position);
         }
         let shown = |((arg, _), name): (&(Scalar, usize), &str)| {

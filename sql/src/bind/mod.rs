@@ -72,7 +72,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use crate::ast::{Locking, ObjectName, TypeName};
-use crate::catalog::{CatalogReader, Oid, TableDesc};
+use crate::catalog::{CatalogReader, Oid, TableDesc, absent};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::plan::family::Family;
@@ -299,8 +299,8 @@ impl<'a> Binder<'a> {
             if serial_type(&name.name).is_some() {
                 return Err(unknown());
             }
-            if let Some(missing) = NOT_HERE_YET.iter().find(|missing| **missing == name.name) {
-                return Err(SqlError::unsupported(format!("type {missing}")).at(name.position));
+            if type_by_name(&name.name).is_none() && absent::is_type(&name.name) {
+                return Err(SqlError::unsupported(format!("type {}", name.name)).at(name.position));
             }
         }
         self.check_schema_of_type(name)?;
@@ -353,11 +353,8 @@ impl<'a> Binder<'a> {
 
     /// `relation "x" does not exist`.
     fn no_relation(&self, name: &ObjectName) -> SqlError {
-        if let Some(schema) = &name.schema
-            && !self.catalog.schema_exists(schema)
-        {
-            return SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
-                .at(name.position);
+        if absent::is_relation(name.schema.as_deref(), &name.name) {
+            return SqlError::unsupported(format!("relation \"{name}\"")).at(name.position);
         }
         SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
             .at(name.position)
@@ -498,9 +495,6 @@ impl Placed {
         });
     }
 }
-
-/// PostgreSQL's types that Cairn does not have: an error that says so is better than "does not exist".
-const NOT_HERE_YET: &[&str] = &["xml", "internal"];
 
 /// The integer type of a serial pseudo-type.
 pub fn serial_type(name: &str) -> Option<TypeKind> {

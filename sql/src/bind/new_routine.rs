@@ -104,10 +104,6 @@ impl CatalogReader for WithRoutine<'_> {
         self.catalog.system_view(schema, name)
     }
 
-    fn schema_exists(&self, schema: &str) -> bool {
-        self.catalog.schema_exists(schema)
-    }
-
     fn schema_oid(&self, schema: &str) -> Option<Oid> {
         self.catalog.schema_oid(schema)
     }

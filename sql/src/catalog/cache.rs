@@ -543,10 +543,6 @@ impl CatalogReader for CatalogView {
         first.or_else(|| self.search_path.iter().find_map(|schema| system::lookup(Some(schema), name)))
     }
 
-    fn schema_exists(&self, schema: &str) -> bool {
-        self.catalog.schema_named(schema).is_some() || schema == crate::inspect::SCHEMA
-    }
-
     fn schema_oid(&self, schema: &str) -> Option<Oid> {
         self.catalog.schema_named(schema)
     }

@@ -125,11 +125,9 @@ pub static AVAILABLE: [Extension; 10] = [
     },
 ];
 
-/// Functions that they, or PostgreSQL itself, have there and not here, likewise.
-const MISSING: [&str; 45] = [
+/// Functions that they have there and not here, likewise.
+const MISSING: [&str; 12] = [
     "armor",
-    "cursor_to_",
-    "database_to_",
     "dearmor",
     "decrypt",
     "decrypt_iv",
@@ -137,41 +135,10 @@ const MISSING: [&str; 45] = [
     "dmetaphone_alt",
     "encrypt",
     "encrypt_iv",
-    "lo_export",
-    "lo_import",
     "metaphone",
-    "pg_backup_",
-    "pg_control_",
-    "pg_create_",
-    "pg_current_snapshot",
-    "pg_current_xact_id_if_assigned",
-    "pg_describe_object",
-    "pg_get_object_address",
-    "pg_identify_",
-    "pg_identify_object",
-    "pg_logical_",
-    "pg_ls_",
-    "pg_promote",
-    "pg_read_",
-    "pg_replication_",
-    "pg_sequence_",
-    "pg_snapshot_",
-    "pg_stat_",
-    "pg_switch_wal",
-    "pg_xact_",
     "pgp_",
-    "query_to_",
-    "schema_to_",
-    "setseed",
-    "table_to_",
-    "ts_debug",
-    "ts_rewrite",
-    "ts_stat",
-    "txid_current_snapshot",
-    "txid_status",
-    "xml_is_",
-    "xpath",
-    "xpath_exists",
+    "set_limit",
+    "show_limit",
 ];
 
 impl Extension {
@@ -198,8 +165,8 @@ impl Catalog {
     }
 }
 
-/// Whether a function is known to be missing.
-pub fn lacks_function(name: &str) -> bool {
+/// Whether a function of an extension is missing.
+pub(super) fn lacks_function(name: &str) -> bool {
     is_among(&MISSING, name)
 }
 

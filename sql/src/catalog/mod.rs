@@ -1,5 +1,6 @@
 //! The catalog: descriptors of tables and indexes, stored as rows, versioned like data.
 
+pub mod absent;
 pub mod aggregate;
 pub mod cache;
 pub mod cast;
@@ -496,8 +497,6 @@ pub trait CatalogReader: Send + Sync {
     }
     /// Finds a system view likewise (`pg_catalog` is searched first, as in PostgreSQL).
     fn system_view(&self, schema: Option<&str>, name: &str) -> Option<&'static system::SystemView>;
-    /// Whether a schema exists.
-    fn schema_exists(&self, schema: &str) -> bool;
     /// The OID of a schema, where somebody may lack the right to use it.
     fn schema_oid(&self, schema: &str) -> Option<Oid> {
         let _ = schema;

@@ -223,10 +223,9 @@ impl Ddl<'_> {
             let value = match value {
                 None => continue,
                 Some(SettingValue::Given(values)) => crate::session::settings::flatten(name, values),
-                Some(SettingValue::Current) => self.eval.session.setting(name).ok_or_else(|| {
-                    let message = format!("unrecognized configuration parameter \"{name}\"");
-                    SqlError::new(SqlState::UNDEFINED_OBJECT, message)
-                })?,
+                Some(SettingValue::Current) => {
+                    self.eval.session.setting(name).ok_or_else(|| crate::session::settings::unknown(name))?
+                }
             };
             routine.settings.push((name.clone(), value));
         }

@@ -3,7 +3,7 @@
 use super::args::*;
 use super::{Body, Builtin};
 use crate::expr::EvalContext;
-use crate::session::ConnectionInfo;
+use crate::session::{ConnectionInfo, settings};
 use crate::types::TypeKind;
 use crate::types::builtin::{
     Bool, Float8, Inet, Int4, Int8, Name, NameArray, PgLsn, Regclass, Text, TimestampTz, Void, Xid8,
@@ -56,10 +56,7 @@ fn current_setting(c: &EvalContext, name: &str, missing_ok: bool) -> Result<Datu
     match c.session.setting(name) {
         Some(value) => Ok(Datum::text(value)),
         None if missing_ok => Ok(Datum::Null),
-        None => Err(SqlError::new(
-            SqlState::UNDEFINED_OBJECT,
-            format!("unrecognized configuration parameter \"{name}\""),
-        )),
+        None => Err(settings::unknown(name)),
     }
 }
 

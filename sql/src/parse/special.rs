@@ -22,6 +22,12 @@ impl Parser<'_> {
                 }
                 self.call(position, word, args)?
             }
+            "xmlconcat" | "xmlelement" | "xmlexists" | "xmlforest" | "xmlparse" | "xmlpi" | "xmlroot"
+            | "xmlserialize" | "xmltable"
+                if called =>
+            {
+                return Err(SqlError::unsupported(word.to_ascii_uppercase()).at(position));
+            }
             "current_schema" if !called => {
                 self.advance()?;
                 self.call(position, word, Vec::new())?

@@ -120,10 +120,6 @@ impl CatalogReader for TestCatalog {
         system::lookup(schema, name)
     }
 
-    fn schema_exists(&self, schema: &str) -> bool {
-        matches!(schema, "public" | "pg_catalog" | "information_schema")
-    }
-
     fn version(&self) -> u64 {
         1
     }

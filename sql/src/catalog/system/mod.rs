@@ -359,6 +359,11 @@ pub fn lookup(schema: Option<&str>, name: &str) -> Option<&'static SystemView> {
 }
 
 impl SystemView {
+    /// Whether PostgreSQL has it as a table: those have the OIDs that it gives by hand.
+    pub fn is_table(&self) -> bool {
+        self.oid < 10_000
+    }
+
     /// Fails where the session must not read it: what is kept of passwords, others' large objects, and the store as it lies there.
     pub fn check_access(&self, source: &dyn CatalogSource) -> Result<()> {
         let kind = match self.name {

@@ -20,6 +20,7 @@ use std::time::Duration;
 use hashbrown::HashMap;
 
 use crate::ast::{Isolation, TransactionModes};
+use crate::catalog::absent;
 use crate::parse::quote_identifier;
 use crate::role::denied;
 use crate::types::context::{DateOrder, DateStyle, IntervalStyle, TextContext};
@@ -472,6 +473,10 @@ fn check_custom_name(name: &str) -> Result<()> {
     detail.map_or(Ok(()), |detail| Err(SqlError::new(SqlState::INVALID_NAME, message()).detail(detail)))
 }
 
-fn unknown(name: &str) -> SqlError {
+/// The error for a name that no setting has.
+pub fn unknown(name: &str) -> SqlError {
+    if absent::is_setting(name) {
+        return SqlError::unsupported(format!("configuration parameter \"{name}\""));
+    }
     SqlError::new(SqlState::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
 }
