@@ -224,12 +224,7 @@ impl Parser<'_> {
             let word = self.text().to_ascii_uppercase();
             return Err(SqlError::unsupported(format!("{word} of a function")).at(position));
         } else if self.is_word("set") {
-            let Statement::Set(set) = self.set_of_routine()? else { return Err(self.unexpected()) };
-            let value = match set.value {
-                Some(values) => SettingValue::Given(values),
-                None => SettingValue::Current,
-            };
-            options.settings.push((set.name, Some(value)));
+            options.settings.push(self.set_of_routine()?);
             true
         } else if self.eat_word("reset")? {
             let name = if self.eat_word("all")? { String::new() } else { self.setting_name()? };
@@ -241,16 +236,20 @@ impl Parser<'_> {
         if is_new { Ok(true) } else { Err(conflicting(position)) }
     }
 
-    /// SET name TO value, or FROM CURRENT, which has no value here.
-    fn set_of_routine(&mut self) -> Result<Statement> {
+    /// SET name TO value, or FROM CURRENT. TO DEFAULT has no value, like RESET.
+    fn set_of_routine(&mut self) -> Result<(String, Option<SettingValue>)> {
         let (start, before) = (self.token, self.previous_end);
         self.advance()?;
         let name = self.setting_name()?;
         if self.eat_words(&["from", "current"])? {
-            return Ok(Statement::Set(crate::ast::Set { name, value: None, local: false }));
+            return Ok((name, Some(SettingValue::Current)));
+        }
+        if name == "local" || name == "session" && !self.is_word("authorization") {
+            return Err(self.unexpected());
         }
         self.rewind(start, before);
-        self.set()
+        let Statement::Set(set) = self.set()? else { return Err(self.unexpected()) };
+        Ok((set.name, set.value.map(SettingValue::Given)))
     }
 
     fn number(&mut self) -> Result<f64> {

@@ -7,7 +7,7 @@ use super::{BoundCursor, Slot, Step};
 use crate::ast::ObjectName;
 use crate::parse::lex;
 use crate::parse::parse_type_name;
-use crate::types::{Type, TypeKind};
+use crate::types::{Type, TypeKind, collation};
 use crate::{Result, SqlError, SqlState};
 
 impl Compiler<'_, '_, '_> {
@@ -65,7 +65,10 @@ impl Compiler<'_, '_, '_> {
         let mut slot = self.declared_type(&name)?;
         slot.is_constant = is_constant;
         if self.reader.eat_word("collate")? {
-            self.reader.path()?;
+            let name = self.reader.path()?.pop().unwrap_or_default();
+            if collation::named(&name).is_none() {
+                return Err(SqlError::unsupported(format!("collation \"{name}\"")).at(place));
+            }
         }
         if self.reader.eat_word("not")? {
             self.reader.expect_word("null")?;

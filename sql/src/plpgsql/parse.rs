@@ -1139,7 +1139,7 @@ impl<'c> Compiler<'c, '_, '_> {
 
     fn fetch(&mut self) -> Result<()> {
         let is_fetch = self.reader.is_word("fetch");
-        self.reader.advance()?;
+        let place = self.reader.advance()?.start;
         let int4 = Some(TypeKind::Int4.into());
         let word = self.reader.text().to_ascii_lowercase();
         let is_direction = !matches!(self.find(std::slice::from_ref(&word)), Some((slot, _)) if self.code.slots[slot].ty.kind == TypeKind::Refcursor);
@@ -1188,6 +1188,21 @@ impl<'c> Compiler<'c, '_, '_> {
             }
         }
         let cursor = self.cursor_variable()?;
+        let is_one = matches!(
+            movement,
+            Movement::Next
+                | Movement::Prior
+                | Movement::First
+                | Movement::Last
+                | Movement::Absolute(_)
+                | Movement::Relative(_)
+                | Movement::Forward(None)
+                | Movement::Backward(None)
+        );
+        if is_fetch && !is_one {
+            let message = "FETCH statement cannot return multiple rows";
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(place));
+        }
         let into = match is_fetch {
             true => {
                 self.reader.expect_word("into")?;
