@@ -9,7 +9,7 @@ use super::column::{column_position, duplicate_column, remove_column};
 use super::inheritance::is_for_child;
 use super::rewrite::NewValues;
 use super::table::{late_key, multiple_primary_keys};
-use super::{Ddl, exists, not_a};
+use super::{Ddl, not_a};
 use crate::ast::{
     self, AlterAction, AlterSequence, AlterTable, AlterWord, Constraint, Ident, KeyConstraint, ObjectName,
     SequenceChange,
@@ -219,9 +219,7 @@ impl Ddl<'_> {
                 self.alter_constraint(&table, &name.name, *deferrable, *deferred).await
             }
             AlterAction::RenameTable(to) => {
-                if !self.lock_name(table.schema, &to.name).await? {
-                    return Err(exists(&to.name));
-                }
+                self.claim_new_name(&table, &to.name).await?;
                 self.put(TableDesc { name: to.name.clone(), ..(*table).clone() }).await.map(|_| ())
             }
             AlterAction::RenameColumn { from, to } => {

@@ -381,6 +381,18 @@ impl Ddl<'_> {
         Ok(!self.catalog().name_taken(schema, name))
     }
 
+    /// Locks the name that a table or view is to get, which the type of its rows will have, too.
+    async fn claim_new_name(&mut self, relation: &TableDesc, name: &str) -> Result<()> {
+        self.may(relation.schema, Rights::CREATE)?;
+        if !self.lock_name(relation.schema, name).await? {
+            return Err(exists(name));
+        }
+        match self.catalog().find_type(relation.schema, name) {
+            Some(_) => Err(user_type::type_exists(name)),
+            None => Ok(()),
+        }
+    }
+
     /// The schema in which a new object of this name is created.
     fn creation_schema(&self, name: &ObjectName) -> Result<Oid> {
         let schema = match &name.schema {

@@ -138,9 +138,17 @@ impl Ddl<'_> {
         let indexes = object.indexes.iter().map(|index| &index.name).filter(|name| !name.is_empty());
         for name in [&object.name].into_iter().chain(indexes) {
             let is_free = self.lock_name(schema, name).await?;
-            let is_type = object.kind == RelationKind::Type;
-            let is_taken = if is_type { self.catalog().find_type(schema, name).is_some() } else { !is_free };
-            if is_taken {
+            // The rows of tables and views are types.
+            let (catalog, is_relation) = (self.catalog(), object.kind != RelationKind::Type);
+            let is_typed =
+                |found: &TableDesc| found.kind == RelationKind::Type || found.has_rows() || found.is_view();
+            let other = catalog.find_type(schema, name).or(catalog.find(schema, name));
+            let is_relation_taken = is_relation && !is_free;
+            let is_type = !is_relation_taken
+                && *name == object.name
+                && is_typed(object)
+                && other.is_some_and(|other| is_typed(other));
+            if is_relation_taken || is_type {
                 let (word, state) = match is_type {
                     true => ("type", SqlState::DUPLICATE_OBJECT),
                     false => ("relation", exists(name).state()),

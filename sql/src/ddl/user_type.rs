@@ -6,7 +6,7 @@ use super::domain::domain_of;
 use super::schema::no_schema;
 use super::{Ddl, not_a};
 use crate::ast::{AlterType, CreateType, Drop, Ident, LabelPlace, ObjectName, TypeChange, TypeDefinition};
-use crate::catalog::dependency::ObjectRef;
+use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::{Oid, RelationKind, TableDesc, TypeDesc, TypeForm};
 use crate::types::{Domain, Field, Labels, Repr, TypeKind, type_by_name};
 use crate::{Result, SqlError, SqlState};
@@ -111,7 +111,7 @@ impl Ddl<'_> {
     async fn lock_type_name(&mut self, schema: Oid, name: &str) -> Result<()> {
         self.lock_name(schema, name).await?;
         let catalog = self.catalog();
-        let table = catalog.find(schema, name).filter(|found| found.kind == RelationKind::Table);
+        let table = catalog.find(schema, name).filter(|found| found.has_rows() || found.is_view());
         match table.or(catalog.find_type(schema, name)) {
             Some(_) => Err(type_exists(name)),
             None => Ok(()),
@@ -150,7 +150,7 @@ impl Ddl<'_> {
                 return Box::pin(self.validate_domain_check(changed, &name.name)).await;
             }
             TypeChange::DropConstraint { name, if_exists } => {
-                let checks = &mut domain_of(&mut changed)?.checks;
+                let checks = &domain_of(&mut changed)?.checks;
                 let Some(place) = checks.iter().position(|check| check.name == name.name) else {
                     let message =
                         format!("constraint \"{}\" of domain \"{}\" does not exist", name.name, found.name);
@@ -160,7 +160,8 @@ impl Ddl<'_> {
                     }
                     return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
                 };
-                checks.remove(place);
+                let constraint = ObjectRef { object: found.id, part: Part::Constraint(place as Oid + 1) };
+                return Box::pin(self.drop_objects(&[constraint], false)).await;
             }
             TypeChange::RenameConstraint { from, to } => {
                 let checks = &mut domain_of(&mut changed)?.checks;

@@ -124,9 +124,7 @@ impl Ddl<'_> {
             let mut changed = (*view).clone();
             match action {
                 AlterAction::RenameTable(to) => {
-                    if !self.lock_name(view.schema, &to.name).await? {
-                        return Err(exists(&to.name));
-                    }
+                    self.claim_new_name(&view, &to.name).await?;
                     changed.name.clone_from(&to.name);
                 }
                 AlterAction::RenameColumn { from, to } => {

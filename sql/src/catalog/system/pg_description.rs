@@ -53,6 +53,9 @@ fn described(source: &dyn CatalogSource) -> Vec<Described> {
                 Part::Whole => (object.id, class, 0),
                 Part::Column(attnum) => (object.id, 1259, i32::from(*attnum)),
                 Part::Index(id) => (*id, 1259, 0),
+                Part::Constraint(place) if object.domain().is_some() => {
+                    (domain_constraint_oid(object.id, *place as usize - 1), 2606, 0)
+                }
                 Part::Constraint(id) => {
                     let is_index = object.indexes.iter().any(|index| index.id == *id);
                     (if is_index { constraint_oid(*id) } else { *id }, 2606, 0)
