@@ -375,6 +375,12 @@ pub struct Like {
     pub identity: bool,
     /// INCLUDING INDEXES.
     pub indexes: bool,
+    /// INCLUDING COMMENTS.
+    pub comments: bool,
+    /// INCLUDING STORAGE.
+    pub storage: bool,
+    /// INCLUDING COMPRESSION.
+    pub compression: bool,
 }
 
 /// REFRESH MATERIALIZED VIEW.

@@ -1,5 +1,7 @@
 //! Tables after the likeness of others: LIKE and OF.
 
+use std::sync::Arc;
+
 use super::Binder;
 use super::coerce::NOWHERE;
 use super::utility::described;
@@ -29,6 +31,7 @@ pub(super) struct Copied {
     pub exclusions: Vec<ExclusionConstraint>,
     pub indexes: Vec<CreateIndex>,
     pub checks: Vec<NewCheck>,
+    pub likes: Vec<(Like, Arc<TableDesc>)>,
 }
 
 impl Binder<'_> {
@@ -129,6 +132,7 @@ impl Binder<'_> {
                 copy_index(&source, index, name.position, copied)?;
             }
         }
+        copied.likes.push((like.clone(), source));
         Ok(())
     }
 

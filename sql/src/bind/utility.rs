@@ -325,6 +325,7 @@ impl Binder<'_> {
             foreign_keys,
             exclusions,
             indexes: copied.indexes,
+            likes: copied.likes,
             of: of.map(|(ty, _)| ty),
             query,
             options: checked(Storage::Table, &table.options)?,

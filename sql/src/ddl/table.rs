@@ -5,8 +5,9 @@ use std::sync::Arc;
 use super::inheritance::wrong_type;
 use super::user_type::type_exists;
 use super::{Ddl, exists};
-use crate::ast::{ExclusionConstraint, Ident, KeyConstraint, Truncate};
+use crate::ast::{ExclusionConstraint, Ident, KeyConstraint, Like, Truncate};
 use crate::bind::{MAX_PARTS, check_column_name};
+use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
 use crate::catalog::sequence::nextval;
 use crate::catalog::storage_option::{Storage, checked};
@@ -48,6 +49,7 @@ impl Ddl<'_> {
 
     async fn make_table(&mut self, new: &NewTable) -> Result<Option<Arc<TableDesc>>> {
         let schema = self.schema_of_new(&new.name, new.temporary)?;
+        new.likes.iter().try_for_each(|(_, source)| self.may(source.id, Rights::SELECT))?;
         let name = &new.name.name;
         if !self.lock_name(schema, name).await? {
             if new.if_not_exists {
@@ -140,6 +142,11 @@ impl Ddl<'_> {
             index.table.name.clone_from(name);
             self.create_index(&index).await?;
             table = self.catalog().get(table.id).expect("just put").clone();
+        }
+        if !new.likes.is_empty() {
+            let mut described = (*table).clone();
+            new.likes.iter().for_each(|(like, source)| describe_like(&mut described, like, source));
+            table = self.put(described).await?;
         }
         Ok(Some(table))
     }
@@ -332,6 +339,39 @@ impl Ddl<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Gives a new table what LIKE copies and is only shown.
+fn describe_like(table: &mut TableDesc, like: &Like, source: &TableDesc) {
+    // Parts there and here.
+    let mut parts = Vec::new();
+    for theirs in source.columns.iter().filter(|column| !column.hidden) {
+        let Some(own) = table.columns.iter_mut().find(|own| own.name == theirs.name) else { continue };
+        if like.storage {
+            own.storage.storage = theirs.storage.storage;
+        }
+        if like.compression {
+            own.storage.compression = theirs.storage.compression;
+        }
+        parts.push((Part::Column(theirs.attnum), Part::Column(own.attnum)));
+    }
+    for theirs in source.checks.iter().filter(|_| like.constraints) {
+        let own = table.checks.iter().find(|own| own.name == theirs.name);
+        parts.extend(own.map(|own| (Part::Constraint(theirs.id), Part::Constraint(own.id))));
+    }
+    for theirs in source.indexes.iter().filter(|_| like.indexes) {
+        let Some(copy) = theirs.over(source, table) else { continue };
+        let is_copy = |own: &&IndexDesc| {
+            (&own.columns, &own.predicate, &own.included) == (&copy.columns, &copy.predicate, &copy.included)
+                && (own.unique, own.primary_key, own.method) == (copy.unique, copy.primary_key, copy.method)
+                && parts.iter().all(|(_, taken)| *taken != Part::Index(own.id))
+        };
+        let own = table.indexes.iter().find(is_copy);
+        parts.extend(own.map(|own| (Part::Index(theirs.id), Part::Index(own.id))));
+    }
+    for (theirs, own) in parts.into_iter().filter(|_| like.comments) {
+        table.comments.extend(source.comments.get(&theirs).map(|text| (own, text.clone())));
     }
 }
 

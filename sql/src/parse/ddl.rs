@@ -248,6 +248,9 @@ impl Parser<'_> {
             generated: false,
             identity: false,
             indexes: false,
+            comments: false,
+            storage: false,
+            compression: false,
         };
         loop {
             let including = self.eat_word("including")?;
@@ -259,14 +262,18 @@ impl Parser<'_> {
                 "all" => {
                     (like.defaults, like.constraints, like.indexes) = (including, including, including);
                     (like.generated, like.identity) = (including, including);
+                    (like.comments, like.storage, like.compression) = (including, including, including);
                 }
                 "defaults" => like.defaults = including,
                 "constraints" => like.constraints = including,
                 "generated" => like.generated = including,
                 "identity" => like.identity = including,
                 "indexes" => like.indexes = including,
-                // Of these a table has nothing that could be copied, or what is only shown.
-                "comments" | "compression" | "statistics" | "storage" => {}
+                "comments" => like.comments = including,
+                "storage" => like.storage = including,
+                "compression" => like.compression = including,
+                // No table has objects of CREATE STATISTICS.
+                "statistics" => {}
                 _ => return Err(self.unexpected()),
             }
             self.advance()?;

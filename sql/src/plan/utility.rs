@@ -211,6 +211,8 @@ pub struct NewTable {
     pub exclusions: Vec<ExclusionConstraint>,
     /// Indexes besides those of keys.
     pub indexes: Vec<ast::CreateIndex>,
+    /// LIKE, with the tables that it names.
+    pub likes: Vec<(ast::Like, Arc<TableDesc>)>,
     /// OF: the composite type.
     pub of: Option<Oid>,
     /// CREATE TABLE AS: where the rows come from.
