@@ -11,6 +11,7 @@ use super::{
     GrantRights, Ident, ObjectName, OrderItem, Owned, PartitionBy, Query, RenameMember, RoleName,
     RoleStatement, RowSecurity, SelectItem, SwitchTriggers, TableRef, TypeName,
 };
+use crate::catalog::Conflict;
 
 /// A statement.
 #[derive(Clone, Debug, PartialEq)]
@@ -565,8 +566,8 @@ pub struct KeyConstraint {
 pub struct ExclusionConstraint {
     /// Its index, whose name is the constraint's.
     pub index: CreateIndex,
-    /// By part of the key: WITH `&&` rather than `=`.
-    pub overlaps: Vec<bool>,
+    /// WITH, by part of the key.
+    pub conflicts: Vec<Conflict>,
     /// DEFERRABLE.
     pub deferrable: bool,
     /// INITIALLY DEFERRED.

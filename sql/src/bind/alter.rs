@@ -3,7 +3,7 @@
 use super::Binder;
 use super::coerce::NOWHERE;
 use super::row_expression::{Purpose, own_name};
-use super::utility::{check_identity_type, check_key_type, check_operator_class};
+use super::utility::{check_identity_type, check_key_type, check_operator_class, default_class};
 use super::view::unplaced;
 use crate::ast::{Expr, Ident, TypeName};
 use crate::catalog::{ColumnDesc, IndexColumn, IndexKey, TableDesc};
@@ -153,7 +153,7 @@ impl Binder<'_> {
         }
         let TableDesc { columns, indexes, checks, .. } = new;
         for index in indexes {
-            let method = index.method;
+            let (method, is_exclusion) = (index.method, index.late.is_some_and(|late| late.exclusion));
             for part in &mut index.columns {
                 let ty = match &mut part.key {
                     IndexKey::Column(position) if is_changed(&columns[*position].attnum) => {
@@ -166,9 +166,14 @@ impl Binder<'_> {
                     _ => continue,
                 };
                 self.check_part(part, ty)?;
-                if let Some(class) = &part.class {
-                    let class = Ident { name: class.clone(), position: NOWHERE };
-                    part.class = check_operator_class(&class, ty, method)?;
+                let named =
+                    part.shown_class().map(|class| Ident { name: class.to_owned(), position: NOWHERE });
+                part.class = match named {
+                    Some(class) => check_operator_class(&class, ty, method)?,
+                    None => default_class(ty, method, self.has_extension("btree_gin"))?,
+                };
+                if is_exclusion {
+                    self.check_exclusion(part, ty, method)?;
                 }
             }
             if let Some(predicate) = &mut index.predicate

@@ -8,11 +8,12 @@ use super::utility::{check_key_type, check_operator_class, default_class};
 use crate::ast::{CreateIndex, ExclusionConstraint, Expr, ExprKind, Ident, IndexItem, Literal};
 use crate::catalog::storage_option::{Storage, checked};
 use crate::catalog::{
-    ColumnDesc, GIST_TERMS, IndexColumn, IndexDesc, IndexKey, IndexMethod, LateKey, RowExpression, TableDesc,
+    ColumnDesc, Conflict, GIST_TERMS, IndexColumn, IndexDesc, IndexKey, IndexMethod, LateKey, RowExpression,
+    TableDesc,
 };
 use crate::error::{Result, SqlError, SqlState};
-use crate::func::overlap_operator;
 use crate::optimize::implies;
+use crate::types::Type;
 
 /// Most parts of a key.
 pub const MAX_PARTS: usize = 32;
@@ -63,21 +64,30 @@ impl Binder<'_> {
         }
         let late = LateKey { exclusion: true, deferrable: new.deferrable, deferred: new.deferred };
         let mut index = self.index_by(method, table, &new.index)?;
+        for (part, conflict) in index.columns.iter_mut().zip(&new.conflicts) {
+            part.conflict = *conflict;
+            self.check_exclusion(part, part.ty(table), method)?;
+        }
+        Ok(IndexDesc { constraint: true, late: Some(late), ..index })
+    }
+
+    /// Fails where a part of a key, which is of this type, cannot exclude rows.
+    pub(super) fn check_exclusion(&self, part: &IndexColumn, ty: Type, method: IndexMethod) -> Result<()> {
         // Rows are held against each other by whole values, which such an index does not have.
-        let mut classes = index.columns.iter().filter_map(|part| part.class.as_deref());
-        if let Some(class) = classes.find(|class| GIST_TERMS.contains(class)) {
+        if let Some(class) = part.class.as_deref().filter(|class| GIST_TERMS.contains(class)) {
             let feature = format!("an exclusion constraint with operator class \"{class}\"");
             return Err(SqlError::unsupported(feature));
         }
-        for (part, overlaps) in index.columns.iter_mut().zip(&new.overlaps) {
-            let kind = part.ty(table).kind;
-            if *overlaps && overlap_operator(kind).is_none() {
-                let message = format!("operator does not exist: {0} && {0}", self.shown(kind));
-                return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message));
-            }
-            part.overlaps = *overlaps;
+        let (symbol, shown) = (part.conflict.symbol(), self.shown(ty.kind));
+        if part.conflict.operator(ty.kind).is_none() {
+            let message = format!("operator does not exist: {shown} {symbol} {shown}");
+            let hint = "No operator matches the given name and argument types. You might need to add explicit type casts.";
+            return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message).hint(hint));
         }
-        Ok(IndexDesc { constraint: true, late: Some(late), ..index })
+        if part.conflict != Conflict::Equal && !matches!(method, IndexMethod::Gist | IndexMethod::SpGist) {
+            return Err(unsupported_by(method, &format!("exclusion by operator {symbol}")));
+        }
+        Ok(())
     }
 
     fn index_by(&mut self, method: IndexMethod, table: &TableDesc, new: &CreateIndex) -> Result<IndexDesc> {
@@ -155,7 +165,7 @@ impl Binder<'_> {
     }
 
     /// Whether somebody has created an extension.
-    fn has_extension(&self, name: &str) -> bool {
+    pub(super) fn has_extension(&self, name: &str) -> bool {
         self.catalog.whole().is_some_and(|catalog| catalog.extensions().any(|found| found.name == name))
     }
 

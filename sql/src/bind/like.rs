@@ -293,8 +293,8 @@ pub(super) fn copy_index(
         filter: index.predicate.as_ref().map(shown).transpose()?,
     };
     if is_exclusion {
-        let overlaps = index.columns.iter().map(|part| part.overlaps).collect();
-        copied.exclusions.push(ExclusionConstraint { index: new, overlaps, deferrable, deferred });
+        let conflicts = index.columns.iter().map(|part| part.conflict).collect();
+        copied.exclusions.push(ExclusionConstraint { index: new, conflicts, deferrable, deferred });
     } else {
         copied.indexes.push(new);
     }

@@ -12,8 +12,8 @@ use prost::Message;
 use super::dependency::Part;
 use super::privilege::{FutureRights, Granted, Rights};
 use super::{
-    CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, DatabaseDesc, DroppedColumn, ForeignKeyDesc, Identity,
-    IndexColumn, IndexDesc, IndexKey, IndexMethod, Inherited, LateKey, OnCommit, PartitionBound,
+    CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, Conflict, DatabaseDesc, DroppedColumn, ForeignKeyDesc,
+    Identity, IndexColumn, IndexDesc, IndexKey, IndexMethod, Inherited, LateKey, OnCommit, PartitionBound,
     ReferentialAction, RelationKind, ReplicaIdentity, RowExpression, SequenceDesc, TableDesc, TableStats,
     TriggerState, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
 };
@@ -31,8 +31,8 @@ use rule::StoredRule;
 /// Newest descriptor format this binary reads. A descriptor has the oldest that says all there is to say: the first one,
 /// or that of binaries which know triggers, and that an index may leave rows out, and how it computes keys, or that of those
 /// which know inheritance and partitions, or policies and extensions, or rules, or aggregates, operators and casts, or event
-/// triggers.
-pub const FORMAT: u32 = 7;
+/// triggers, or exclusion by more operators than two.
+pub const FORMAT: u32 = 8;
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredTable {
@@ -324,6 +324,9 @@ struct StoredIndexColumn {
     class: Option<String>,
     #[prost(bool, tag = "14")]
     overlaps: bool,
+    /// Of an exclusion constraint, unless it is `=` or `&&`.
+    #[prost(string, optional, tag = "15")]
+    operator: Option<String>,
 }
 
 /// An expression over a table's row.
@@ -820,6 +823,7 @@ fn inherited(stored: u32) -> Inherited {
 fn format_of(table: &TableDesc) -> u32 {
     let is_aggregate = table.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some());
     match table {
+        _ if table.indexes.iter().flat_map(|index| &index.columns).any(has_operator) => 8,
         _ if !table.event_triggers.is_empty() => 7,
         _ if is_aggregate || table.operator.is_some() || table.cast.is_some() => 6,
         _ if !table.rules.is_empty() => 5,
@@ -841,13 +845,19 @@ fn is_of_old(table: &TableDesc) -> bool {
         && table.columns.iter().all(|column| column.generated.is_none())
 }
 
+/// Whether a part of a key is stored with [`StoredIndexColumn::operator`].
+fn has_operator(column: &IndexColumn) -> bool {
+    !matches!(column.conflict, Conflict::Equal | Conflict::Overlapping)
+}
+
 fn encode_index_column(column: &IndexColumn, table: &TableDesc) -> StoredIndexColumn {
     let stored = StoredIndexColumn {
         descending: column.descending,
         nulls_first: column.nulls_first,
         collation: column.collation.clone(),
         class: column.class.clone(),
-        overlaps: column.overlaps,
+        overlaps: column.conflict == Conflict::Overlapping,
+        operator: has_operator(column).then(|| column.conflict.symbol().to_owned()),
         ..StoredIndexColumn::default()
     };
     match &column.key {
@@ -869,8 +879,15 @@ fn decode_index_column(
         None => IndexKey::Column(position(column.attnum)?),
         Some(expression) => IndexKey::Expression(column.name, expression.try_into()?),
     };
-    let StoredIndexColumn { descending, nulls_first, collation, class, overlaps, .. } = column;
-    Ok(IndexColumn { key, descending, nulls_first, collation, class, overlaps })
+    let conflict = match &column.operator {
+        Some(symbol) => {
+            Conflict::of_symbol(symbol).ok_or_else(|| corrupt("an unknown operator excludes rows"))?
+        }
+        None if column.overlaps => Conflict::Overlapping,
+        None => Conflict::Equal,
+    };
+    let StoredIndexColumn { descending, nulls_first, collation, class, .. } = column;
+    Ok(IndexColumn { key, descending, nulls_first, collation, class, conflict })
 }
 
 fn encode_index(index: &IndexDesc, table: &TableDesc) -> StoredIndex {

@@ -1,7 +1,8 @@
 //! Indexes: what their entries are made of.
 
 use super::{Oid, RowExpression, TableDesc};
-use crate::types::Type;
+use crate::func::{Builtin, Comparison, comparison_operator, operator_between};
+use crate::types::{Type, TypeKind};
 
 /// An index. `indexes[0]` of a table is its primary index, whose entries are the rows.
 #[derive(Clone, Debug, Default)]
@@ -65,8 +66,47 @@ pub struct IndexColumn {
     pub collation: Option<String>,
     /// See `collation`; of inverted indexes it tells what is looked for.
     pub class: Option<String>,
-    /// In an exclusion constraint: WITH `&&` rather than `=`.
-    pub overlaps: bool,
+    /// WITH of an exclusion constraint; equality in all other indexes.
+    pub conflict: Conflict,
+}
+
+/// When values of two rows stand in each other's way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Conflict {
+    Equal,
+    Different,
+    Overlapping,
+    Adjacent,
+}
+
+impl Conflict {
+    /// The operator that says it.
+    pub fn symbol(self) -> &'static str {
+        match self {
+            Conflict::Equal => "=",
+            Conflict::Different => "<>",
+            Conflict::Overlapping => "&&",
+            Conflict::Adjacent => "-|-",
+        }
+    }
+
+    /// What an operator says.
+    pub fn of_symbol(symbol: &str) -> Option<Conflict> {
+        let all = [Conflict::Equal, Conflict::Different, Conflict::Overlapping, Conflict::Adjacent];
+        all.into_iter().find(|conflict| {
+            conflict.symbol() == symbol || (*conflict, symbol) == (Conflict::Different, "!=")
+        })
+    }
+
+    /// The operator for values of a type.
+    pub fn operator(self, kind: TypeKind) -> Option<&'static Builtin> {
+        match self {
+            Conflict::Equal => comparison_operator(Comparison::Eq, kind),
+            Conflict::Different => comparison_operator(Comparison::Ne, kind),
+            Conflict::Overlapping | Conflict::Adjacent => operator_between(self.symbol(), kind),
+        }
+    }
 }
 
 /// The operator class that has no keys of documents.
@@ -147,7 +187,14 @@ impl IndexColumn {
     pub fn new(column: usize) -> IndexColumn {
         let key = IndexKey::Column(column);
         let (collation, class) = (None, None);
-        IndexColumn { key, descending: false, nulls_first: false, collation, class, overlaps: false }
+        IndexColumn {
+            key,
+            descending: false,
+            nulls_first: false,
+            collation,
+            class,
+            conflict: Conflict::Equal,
+        }
     }
 
     /// The operator class as definitions have it: not the one that the type has by default.
@@ -207,6 +254,11 @@ impl IndexDesc {
     /// Positions of the columns in its key.
     pub fn positions(&self) -> impl Iterator<Item = usize> + '_ {
         self.columns.iter().filter_map(IndexColumn::column)
+    }
+
+    /// Whether rows with other keys than equal ones may exclude each other.
+    pub fn excludes_others(&self) -> bool {
+        self.columns.iter().any(|part| part.conflict != Conflict::Equal)
     }
 
     /// Whether its key is made of columns alone, and every row has one.

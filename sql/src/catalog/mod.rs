@@ -50,7 +50,7 @@ pub use constraint::{CheckDesc, ForeignKeyDesc};
 pub use event_trigger::EventTriggerDesc;
 pub use function_ref::FunctionRef;
 pub use index::{
-    GIST_TERMS, IndexColumn, IndexDesc, IndexKey, IndexMethod, JSONB_PATH_OPS, LateKey, TRIGRAM_OPS,
+    Conflict, GIST_TERMS, IndexColumn, IndexDesc, IndexKey, IndexMethod, JSONB_PATH_OPS, LateKey, TRIGRAM_OPS,
 };
 pub use inheritance::{BoundValue, Edge, Inherited, PartitionBound, PartitionKey, Strategy};
 pub use namespace::DatabaseDesc;

@@ -143,7 +143,7 @@ impl Ddl<'_> {
         let is_late =
             |position: &usize| new.indexes[*position].late.is_some() && !new.indexes[*position].unique;
         let late = positions.iter().copied().filter(is_late);
-        let overlaps = |position: &usize| new.indexes[*position].columns.iter().any(|part| part.overlaps);
+        let overlaps = |position: &usize| new.indexes[*position].excludes_others();
         let (overlapping, late): (Vec<usize>, Vec<usize>) = late.partition(overlaps);
         if !late.is_empty() {
             self.check_late_keys(new, &late).await?;

@@ -15,7 +15,6 @@ use super::triggers::{Triggers, after_statement};
 use crate::catalog::system::definition::part_of_key;
 use crate::catalog::{ColumnDesc, IndexColumn, IndexDesc, TableDesc};
 use crate::expr::{EvalContext, Program, Scalar};
-use crate::func::{Comparison, comparison_operator, overlap_operator};
 use crate::plan::family::{Family, Member};
 use crate::plan::readable::readable;
 use crate::plan::{Moment, Rules};
@@ -689,7 +688,7 @@ impl TableWriter {
         self.key_violation(position, row, row, text)
     }
 
-    /// Whether two rows, whose keys in an index begin alike, cannot be together: what is not equal must overlap.
+    /// Whether two rows, whose keys in an index begin alike, cannot be together: the operators of all its parts hold.
     pub fn excludes(
         &self,
         position: usize,
@@ -698,18 +697,14 @@ impl TableWriter {
         eval: &EvalContext,
     ) -> Result<bool> {
         let index = &self.table.indexes[position];
-        if !index.columns.iter().any(|part| part.overlaps) {
+        if !index.excludes_others() {
             return Ok(true);
         }
         let layout = &self.layout.indexes[position];
         let (own, others) = (layout.values(row)?, layout.values(other)?);
         for (part, pair) in index.columns.iter().zip(own.into_iter().zip(others)) {
             let ty = part.ty(&self.table);
-            let operator = match part.overlaps {
-                true => overlap_operator(ty.kind),
-                false => comparison_operator(Comparison::Eq, ty.kind),
-            };
-            let operator = operator.ok_or_else(|| {
+            let operator = part.conflict.operator(ty.kind).ok_or_else(|| {
                 SqlError::new(SqlState::INTERNAL, "an exclusion constraint without its operator")
             })?;
             let holds = operator.call(eval, &[ty, ty, TypeKind::Bool.into()], &[pair.0, pair.1])?;

@@ -77,14 +77,14 @@ pub fn lookup_operator(symbol: &str) -> &'static [&'static Builtin] {
     BY_SYMBOL.get(symbol).map_or(&[], Vec::as_slice)
 }
 
-/// `&&` between two values of a type.
-pub fn overlap_operator(kind: TypeKind) -> Option<&'static Builtin> {
+/// An operator between two values of a type.
+pub fn operator_between(symbol: &str, kind: TypeKind) -> Option<&'static Builtin> {
     let kind = match kind.repr() {
         Repr::Range => TypeKind::AnyRange,
         Repr::Multirange => TypeKind::AnyMultirange,
         _ => kind,
     };
-    lookup_operator("&&").iter().copied().find(|operator| operator.args == [kind, kind])
+    lookup_operator(symbol).iter().copied().find(|operator| operator.args == [kind, kind])
 }
 
 /// All functions with the OIDs that the catalog gives them.

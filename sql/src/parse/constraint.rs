@@ -5,6 +5,7 @@ use crate::ast::{
     AlterAction, CheckConstraint, Constraint, CreateIndex, ExclusionConstraint, ForeignKey, Ident,
     KeyConstraint, ObjectName, ReferentialAction,
 };
+use crate::catalog::Conflict;
 use crate::error::{Result, SqlError, SqlState};
 
 /// What may follow any constraint.
@@ -134,14 +135,14 @@ impl Parser<'_> {
         let parts = self.parenthesized(|p| {
             let item = p.index_item()?;
             p.expect_word("with")?;
-            let overlaps = p.eat("&&")?;
-            if !overlaps && !p.eat("=")? {
+            let Some(conflict) = Conflict::of_symbol(p.text()) else {
                 let what = format!("operator {} in an exclusion constraint", p.text());
                 return Err(SqlError::unsupported(what).at(p.token.start));
-            }
-            Ok((item, overlaps))
+            };
+            p.advance()?;
+            Ok((item, conflict))
         })?;
-        let (columns, overlaps) = parts.into_iter().unzip();
+        let (columns, conflicts) = parts.into_iter().unzip();
         let included =
             if self.eat_word("include")? { self.parenthesized(Parser::index_item)? } else { Vec::new() };
         let options = self.storage_options()?;
@@ -171,7 +172,7 @@ impl Parser<'_> {
             filter,
         };
         let (deferrable, deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
-        Ok(Constraint::Exclusion(Box::new(ExclusionConstraint { index, overlaps, deferrable, deferred })))
+        Ok(Constraint::Exclusion(Box::new(ExclusionConstraint { index, conflicts, deferrable, deferred })))
     }
 
     /// REFERENCES, and what follows it.

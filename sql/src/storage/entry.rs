@@ -111,7 +111,11 @@ impl TableLayout {
                 prefix: key::index_prefix(index.id),
                 unique: index.unique,
                 columns,
-                shared: index.columns.iter().take_while(|column| !column.overlaps).count(),
+                shared: index
+                    .columns
+                    .iter()
+                    .take_while(|column| column.conflict == crate::catalog::Conflict::Equal)
+                    .count(),
                 nulls_are_equal: index.nulls_not_distinct,
                 inverted,
                 computes: Computes::of(index, table),

@@ -299,7 +299,7 @@ pub fn constraint(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<
     let late = index.late.unwrap_or(LateKey { exclusion: false, deferrable: false, deferred: false });
     let mut definition = if late.exclusion {
         let with = |part: &IndexColumn| {
-            let operator = if part.overlaps { "&&" } else { "=" };
+            let operator = part.conflict.symbol();
             format!("{} WITH {operator}", column(source, &table, part, pretty))
         };
         let parts: Vec<String> = index.columns.iter().map(with).collect();
