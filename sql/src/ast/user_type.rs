@@ -34,6 +34,8 @@ pub struct CreateDomain {
     pub name: ObjectName,
     /// The type below.
     pub base: TypeName,
+    /// COLLATE.
+    pub collation: Option<Ident>,
     /// DEFAULT.
     pub default: Option<Expr>,
     /// NOT NULL.

@@ -6,7 +6,7 @@ use super::row_expression::{Purpose, own_name};
 use super::utility::{check_identity_type, check_key_type, check_operator_class, default_class};
 use super::view::unplaced;
 use crate::ast::{Expr, Ident, TypeName};
-use crate::catalog::{ColumnDesc, IndexColumn, IndexKey, TableDesc};
+use crate::catalog::{ColumnDesc, IndexColumn, IndexKey, Oid, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::CastContext;
@@ -67,7 +67,7 @@ impl Binder<'_> {
             self.check_default(column, ty)?;
             let new = &mut table.columns[change.column];
             (new.ty, new.domain) = (ty, domain);
-            new.storage.collation = change.collation.map(str::to_owned);
+            new.storage.collation = self.collation_of(change.collation, domain);
         }
         let is_changed = |attnum: &i16| changes.iter().any(|c| old.columns[c.column].attnum == *attnum);
         self.retype_dependents(old, &mut table, is_changed).map_err(unplaced)?;
@@ -192,6 +192,11 @@ impl Binder<'_> {
     fn check_part(&self, part: &IndexColumn, ty: Type) -> Result<()> {
         self.check_collation(part.collation.as_deref(), ty)?;
         check_key_type(ty)
+    }
+
+    /// The collation of a column: the one that is said, or that of its domain.
+    pub(super) fn collation_of(&self, said: Option<&str>, domain: Option<Oid>) -> Option<String> {
+        said.map(str::to_owned).or_else(|| self.domain(domain?)?.collation)
     }
 
     /// Fails where a collation is named for what is no text.

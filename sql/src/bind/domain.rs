@@ -45,12 +45,16 @@ impl Binder<'_> {
         }
         let (base, over) = self.resolve_domain(&new.base)?;
         let below = over.and_then(|oid| self.domain(oid));
+        let said = new.collation.as_ref().map(|collation| collation.name.clone());
+        self.check_collation(said.as_deref(), base)?;
+        let collation = said.or_else(|| below.as_ref()?.collation.clone());
         let column = Ident { name: new.name.name.clone(), position: new.name.position };
         let default = match &new.default {
             Some(default) => self.default_text(&column, base, default)?,
             None => below.and_then(|domain| domain.default),
         };
-        let mut domain = Domain { base, over, not_null: new.not_null, default, checks: Vec::new() };
+        let mut domain =
+            Domain { base, over, collation, not_null: new.not_null, default, checks: Vec::new() };
         for (name, condition) in &new.checks {
             let check = self.new_domain_check(&new.name.name, &domain, name.as_ref(), condition)?;
             domain.checks.push(check);

@@ -417,7 +417,8 @@ impl Binder<'_> {
             name: column.name.name.clone(),
             ty,
             domain,
-            collation: column.collation.as_ref().map(|collation| collation.name.clone()),
+            collation: self
+                .collation_of(column.collation.as_ref().map(|collation| collation.name.as_str()), domain),
             not_null: column.not_null || sequence.is_some(),
             default,
             sequence,

@@ -1082,6 +1082,7 @@ fn encode_definition(definition: &TypeDesc) -> StoredType {
                 not_null: domain.not_null,
                 default_text: domain.default.clone(),
                 domain: domain.over.unwrap_or(0),
+                collation: domain.collation.clone(),
                 ..encode_type(domain.base)
             };
             let check = |check: &DomainCheck| StoredDomainCheck {
@@ -1122,6 +1123,7 @@ fn decode_definition(stored: StoredType) -> Result<TypeDesc> {
             TypeForm::Domain(Domain {
                 base: decode_type(&value)?,
                 over: (value.domain != 0).then_some(value.domain),
+                collation: value.collation,
                 not_null: value.not_null,
                 default: value.default_text,
                 checks: stored.checks.into_iter().map(check).collect(),

@@ -370,7 +370,7 @@ impl Parser<'_> {
     }
 
     /// The collation of a column, if one is named that is not its type's own. All that there are have one order.
-    fn collation(&mut self) -> Result<Option<Ident>> {
+    pub(super) fn collation(&mut self) -> Result<Option<Ident>> {
         let position = self.token.start;
         if !self.eat_word("collate")? {
             return Ok(None);

@@ -79,8 +79,15 @@ impl Parser<'_> {
         let name = self.object_name()?;
         self.eat_word("as")?;
         let base = self.type_name()?;
-        let mut domain =
-            CreateDomain { name, base, default: None, not_null: false, null: false, checks: Vec::new() };
+        let mut domain = CreateDomain {
+            name,
+            base,
+            collation: None,
+            default: None,
+            not_null: false,
+            null: false,
+            checks: Vec::new(),
+        };
         loop {
             let position = self.token.start;
             let name = if self.eat_word("constraint")? { Some(self.ident()?) } else { None };
@@ -100,7 +107,7 @@ impl Parser<'_> {
                     return syntax("multiple default expressions");
                 }
             } else if self.is_word("collate") {
-                return Err(SqlError::unsupported("COLLATE of a domain").at(position));
+                domain.collation = self.collation()?;
             } else if self.is_any(&["primary", "unique", "references", "generated"]) {
                 return syntax(
                     "primary key, unique, foreign key and generated constraints not possible for domains",

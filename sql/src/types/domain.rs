@@ -12,6 +12,8 @@ pub struct Domain {
     pub base: Type,
     /// OID of the domain that it is over.
     pub over: Option<u32>,
+    /// COLLATE, which its columns get, where it is not that of the type.
+    pub collation: Option<String>,
     /// NOT NULL.
     pub not_null: bool,
     /// DEFAULT, as SQL text.

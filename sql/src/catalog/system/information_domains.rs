@@ -62,7 +62,7 @@ fn domains(source: &dyn CatalogSource) -> Vec<Row> {
         ]);
         if domain.over.is_none() {
             VIEW.set(&mut row, &[("data_type", text(&scalar(domain.base.kind)))]);
-            VIEW.set(&mut row, &cells(&database, domain.base, None));
+            VIEW.set(&mut row, &cells(&database, domain.base, domain.collation.as_deref()));
         }
         row
     };

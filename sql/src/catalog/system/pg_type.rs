@@ -89,6 +89,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                         ("typsubscript", oid(0)),
                         ("typelem", oid(0)),
                         ("typarray", oid(0)),
+                        ("typcollation", oid(collation_of(domain.collation.as_deref(), kind))),
                         ("typnotnull", flag(domain.not_null)),
                         ("typbasetype", oid(domain.over.unwrap_or(kind.oid()))),
                         ("typtypmod", int4(domain.base.modifier)),
