@@ -3,6 +3,7 @@
 //! As in PostgreSQL, they are followed before anything runs: the statement becomes several, which run in turn and see what those
 //! before them have done. The rows that it is about, OLD and NEW, are an item of FROM of every command.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::coerce::NOWHERE;
@@ -14,6 +15,7 @@ use crate::ast::{
     Alias, CreateRule, Delete, Distinct, Expr, ExprKind, Ident, Insert, ObjectName, Query, QueryBody, Select,
     SelectItem, Statement, TableRef, Update,
 };
+use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::{FIRST_USER_OID, Oid, RuleDesc, RuleEvent, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
@@ -21,6 +23,7 @@ use crate::parse::{parse_expression, parse_one, quote_identifier};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{CommonTable, Op, Plan};
 use crate::plan::physical::Turn;
+use crate::types::{Datum, TypeKind};
 
 /// What a rule's commands call the rows of OLD and NEW in FROM.
 pub(super) const CHANGED: &str = "*changed*";
@@ -211,6 +214,18 @@ fn scope_of(table: &TableDesc, old: Option<&[Scalar]>, new: Option<&[Scalar]>) -
 fn columns_at(table: &TableDesc, offset: usize) -> Vec<Scalar> {
     let columns = table.columns.iter().enumerate();
     columns.map(|(index, column)| Scalar::Column { index: index + offset, ty: column.ty }).collect()
+}
+
+/// The routines, operators, types and sequences that a text names.
+fn noted(notes: &Notes) -> Vec<ObjectRef> {
+    let called = notes.routines.values().chain(notes.operators.values()).copied();
+    let types =
+        notes.types.values().map(|(ty, domain)| domain.unwrap_or(ty.kind.element().unwrap_or(ty.kind).oid()));
+    let relations = notes.constants.values().filter_map(|(value, ty)| match value {
+        Datum::Oid(id) if ty.kind == TypeKind::Regclass => Some(*id),
+        _ => None,
+    });
+    called.chain(types).chain(relations).map(ObjectRef::whole).collect()
 }
 
 impl Changed {
@@ -477,8 +492,8 @@ impl Binder<'_> {
     }
 
     /// CREATE RULE: its condition and commands with the schemas of what they name. Who makes them run may look for names
-    /// elsewhere.
-    pub(super) fn new_rule(&mut self, create: &CreateRule) -> Result<CreateRule> {
+    /// elsewhere. And what they name.
+    pub(super) fn new_rule(&mut self, create: &CreateRule) -> Result<(CreateRule, Vec<ObjectRef>)> {
         let table = self.changed_relation(&create.table)?;
         let values = || Some(columns_at(&table, 0));
         let (old, new) = match create.event {
@@ -491,10 +506,11 @@ impl Binder<'_> {
         let schema = table.columns.iter().map(column).collect();
         let input = Plan { op: Op::Values { rows: Vec::new() }, schema };
         let (rows, scope) = Changed { input, old, new }.rows(&table);
-        let mut new = create.clone();
+        let (mut new, mut uses) = (create.clone(), BTreeSet::<ObjectRef>::new());
         if let Some(condition) = &mut new.condition {
             let bound = self.with_notes(|binder| binder.only(rows.clone(), &scope, condition));
             let (_, notes) = bound.map_err(view::unplaced)?;
+            uses.extend(noted(&notes));
             *condition = self.with_schemas(condition, None, &notes)?;
         }
         for text in &mut new.actions {
@@ -504,9 +520,19 @@ impl Binder<'_> {
             let bound = self.with_notes(|binder| binder.commanded(&action));
             self.following.rows.pop();
             let (_, notes) = bound.map_err(view::unplaced)?;
+            uses.extend(noted(&notes));
             *text = self.with_schemas(text, target_of(&statement), &notes)?;
         }
-        Ok(new)
+        let is_relation = |used: &ObjectRef| {
+            let found = self.catalog.relation(used.object).filter(|found| found.kind.is_relation());
+            found.is_some_and(|found| match used.part {
+                Part::Column(attnum) => found.position_of(attnum).is_some_and(|at| !found.columns[at].hidden),
+                _ => true,
+            })
+        };
+        uses.extend(self.needs.own().filter(is_relation));
+        uses.retain(|used| used.object >= FIRST_USER_OID && self.catalog.relation(used.object).is_some());
+        Ok((new, uses.into_iter().collect()))
     }
 
     /// A text in which the names of relations and routines have their schemas; `target`: what it changes.

@@ -653,6 +653,7 @@ fn stored_part(part: Part) -> StoredPart {
         Part::Trigger(id) => (5, id),
         Part::Array => (6, 0),
         Part::Policy(id) => (7, id),
+        Part::Rule(id) => (8, id),
     };
     StoredPart { kind, number }
 }
@@ -667,6 +668,7 @@ fn part_of(stored: StoredPart) -> Result<Part> {
         5 => Part::Trigger(stored.number),
         6 => Part::Array,
         7 => Part::Policy(stored.number),
+        8 => Part::Rule(stored.number),
         _ => return Err(corrupt("unknown part of an object")),
     })
 }

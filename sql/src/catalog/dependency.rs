@@ -29,6 +29,8 @@ pub enum Part {
     Trigger(Oid),
     /// A policy.
     Policy(Oid),
+    /// A rule.
+    Rule(Oid),
     /// Of a type: the type of arrays over it.
     Array,
 }
@@ -115,6 +117,12 @@ impl TableDesc {
                 }));
             }
             RelationKind::Schema | RelationKind::Extension => {}
+        }
+        for rule in &self.rules {
+            let by = Part::Rule(rule.id);
+            all.push(Dependency::auto(by, self.own(Part::Whole)));
+            let used = rule.uses.iter().filter(|used| **used != self.own(Part::Whole));
+            all.extend(used.map(|used| Dependency::normal(by, *used)));
         }
         all
     }

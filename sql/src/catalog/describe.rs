@@ -55,6 +55,10 @@ impl CatalogView {
                 let trigger = table.triggers.iter().find(|trigger| trigger.id == id);
                 format!("trigger {} on {}", trigger.map_or("", |trigger| &trigger.name), whole())
             }
+            Part::Rule(id) => {
+                let rule = table.rules.iter().find(|rule| rule.id == id);
+                format!("rule {} on {}", rule.map_or("", |rule| &rule.name), whole())
+            }
             Part::Policy(id) => {
                 let policy = table.policies.iter().find(|policy| policy.id == id);
                 format!("policy {} on {}", policy.map_or("", |policy| &policy.name), whole())

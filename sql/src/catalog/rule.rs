@@ -1,6 +1,7 @@
 //! Rules, which belong to their relation: what is done besides a change to it, or instead of that.
 
 use super::Oid;
+use super::dependency::ObjectRef;
 
 /// A rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +18,22 @@ pub struct RuleDesc {
     pub condition: Option<String>,
     /// Commands, as SQL text in which relations have their schemas.
     pub actions: Vec<String>,
+    /// What these texts name.
+    pub uses: Vec<ObjectRef>,
+}
+
+impl RuleDesc {
+    /// Whether a name stands anywhere in its texts, whatever it means there.
+    pub fn has_word(&self, name: &str) -> bool {
+        let name = name.to_lowercase().replace('"', "\"\"");
+        let is_letter = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
+        self.condition.iter().chain(&self.actions).map(|text| text.to_lowercase()).any(|text| {
+            let is_alone = |(at, _): (usize, &str)| {
+                !text[..at].ends_with(is_letter) && !text[at + name.len()..].starts_with(is_letter)
+            };
+            text.match_indices(name.as_str()).any(is_alone)
+        })
+    }
 }
 
 /// What rules are for.

@@ -205,6 +205,7 @@ impl Ddl<'_> {
             let (used, what) = match user.part {
                 Part::Trigger(_) => ("in a trigger definition", names.describe(&user)),
                 Part::Policy(_) => ("in a policy definition", names.describe(&user)),
+                Part::Rule(_) => ("by a view or rule", names.describe(&user)),
                 Part::Whole if is_view => {
                     ("by a view or rule", format!("rule _RETURN on {}", names.describe(&user)))
                 }

@@ -106,7 +106,7 @@ fn covers(whole: ObjectRef, column: ObjectRef) -> bool {
 /// Greater for what was made later. Defaults are made right behind their table.
 fn age(object: ObjectRef) -> (Oid, bool, Reverse<Part>) {
     let id = match object.part {
-        Part::Constraint(id) | Part::Index(id) | Part::Trigger(id) | Part::Policy(id) => {
+        Part::Constraint(id) | Part::Index(id) | Part::Trigger(id) | Part::Policy(id) | Part::Rule(id) => {
             id.max(object.object)
         }
         Part::Whole | Part::Column(_) | Part::Default(_) | Part::Array => object.object,
@@ -298,6 +298,7 @@ impl Ddl<'_> {
         new.triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
         new.event_triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
         new.policies.retain(|policy| !parts.contains(&Part::Policy(policy.id)));
+        new.rules.retain(|rule| !parts.contains(&Part::Rule(rule.id)));
         if let Some(TypeDesc { form: TypeForm::Domain(domain), .. }) = &mut new.definition {
             let places: Vec<Oid> = (1..).zip(&domain.checks).map(|(place, _)| place).collect();
             let kept: Vec<Oid> = places.into_iter().filter(|place| !is_constraint(*place)).collect();

@@ -309,6 +309,7 @@ impl Ddl<'_> {
                 table.grants.insert(Part::Whole, list);
             }
         }
+        self.check_names_in_rules(&table)?;
         self.hold_needed(&table).await?;
         let last = self.catalog().get(table.id).map_or(0, |last| last.version);
         table.version = table.version.max(last) + 1;

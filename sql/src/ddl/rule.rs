@@ -3,12 +3,13 @@
 use super::Ddl;
 use super::trigger::has_triggers;
 use crate::ast::{CreateRule, DropRule, RenameMember};
-use crate::catalog::{RuleDesc, TableDesc};
+use crate::catalog::dependency::{ObjectRef, Part};
+use crate::catalog::{RelationKind, RuleDesc, TableDesc};
 use crate::{Result, SqlError, SqlState};
 
 impl Ddl<'_> {
     /// CREATE RULE.
-    pub async fn create_rule(&mut self, create: &CreateRule) -> Result<()> {
+    pub async fn create_rule(&mut self, create: &CreateRule, uses: &[ObjectRef]) -> Result<()> {
         let table = self.lock_relation(&create.table, has_triggers).await?;
         self.must_own(&table)?;
         let name = &create.name.name;
@@ -27,6 +28,7 @@ impl Ddl<'_> {
             is_instead: create.is_instead,
             condition: create.condition.clone(),
             actions: create.actions.clone(),
+            uses: uses.to_vec(),
         };
         let mut changed = (*table).clone();
         match old {
@@ -49,6 +51,42 @@ impl Ddl<'_> {
             return Ok(());
         }
         self.skip_member(&format!("rule \"{name}\""), &table, drop.if_exists, no_rule(name, &table))
+    }
+
+    /// Fails where an object or one of its columns is about to lose a name by which a rule knows it. The rule is text, and would
+    /// fail, or mean whatever somebody else gives that name.
+    pub(super) fn check_names_in_rules(&self, new: &TableDesc) -> Result<()> {
+        let catalog = self.catalog();
+        let Some(old) = catalog.get(new.id) else { return Ok(()) };
+        let mut lost = Vec::new();
+        if (&old.name, old.schema) != (&new.name, new.schema) {
+            lost.push((Part::Whole, &old.name));
+        }
+        for (column, now) in old.columns.iter().zip(&new.columns) {
+            if column.attnum == now.attnum && column.name != now.name {
+                lost.push((Part::Column(column.attnum), &column.name));
+            }
+        }
+        for (part, name) in lost {
+            let renamed = ObjectRef { object: old.id, part };
+            let is_meant = |used: &ObjectRef| match old.kind {
+                RelationKind::Schema => catalog.get(used.object).is_some_and(|used| used.schema == old.id),
+                _ => *used == renamed,
+            };
+            let mut rules =
+                catalog.tables().flat_map(|table| table.rules.iter().map(move |rule| (table, rule)));
+            if let Some((table, rule)) =
+                rules.find(|(_, rule)| rule.uses.iter().any(is_meant) && rule.has_word(name))
+            {
+                let names = self.names();
+                let rule = names.describe(&ObjectRef { object: table.id, part: Part::Rule(rule.id) });
+                let what = format!("another name for {}, which {rule} names,", names.describe(&renamed));
+                return Err(
+                    SqlError::unsupported(what).hint("Drop the rule before, and create it again afterwards.")
+                );
+            }
+        }
+        Ok(())
     }
 
     /// ALTER RULE and ALTER TRIGGER … RENAME TO.

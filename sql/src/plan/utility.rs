@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{OutputColumn, Planned, QueryPlan, Rules};
 use crate::ast::{self, ExclusionConstraint, ForeignKey, Ident, KeyConstraint, ObjectName, OnCommit};
+use crate::catalog::dependency::ObjectRef;
 use crate::catalog::{
     CheckDesc, ColumnDesc, Identity, Inherited, Oid, PartitionBound, PartitionKey, RoutineDesc,
     RowExpression, TableDesc, ViewDesc,
@@ -60,7 +61,8 @@ pub enum Utility {
     DropCast(Box<ast::DropCast>),
     CreateTrigger(Box<NewTrigger>),
     DropTrigger(ast::DropTrigger),
-    CreateRule(Box<ast::CreateRule>),
+    /// With what it names.
+    CreateRule(Box<ast::CreateRule>, Vec<ObjectRef>),
     DropRule(ast::DropRule),
     RenameMember(ast::RenameMember),
     DropAbsent(ast::DropAbsent),

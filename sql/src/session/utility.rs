@@ -314,7 +314,7 @@ impl Session {
             | Utility::DropCast(_)
             | Utility::CreateTrigger(_)
             | Utility::DropTrigger(_)
-            | Utility::CreateRule(_)
+            | Utility::CreateRule(..)
             | Utility::DropRule(_)
             | Utility::RenameMember(_)
             | Utility::DropAbsent(_)
@@ -646,7 +646,7 @@ impl Session {
             Utility::DropCast(drop) => ddl.drop_cast(drop).await,
             Utility::CreateTrigger(new) => ddl.create_trigger(new).await,
             Utility::DropTrigger(drop) => ddl.drop_trigger(drop).await,
-            Utility::CreateRule(create) => ddl.create_rule(create).await,
+            Utility::CreateRule(create, uses) => ddl.create_rule(create, uses).await,
             Utility::DropRule(drop) => ddl.drop_rule(drop).await,
             Utility::RenameMember(rename) => ddl.rename_member(rename).await,
             Utility::DropAbsent(drop) => ddl.drop_absent(drop),
@@ -1056,7 +1056,7 @@ pub(super) fn verb(utility: &Utility) -> &'static str {
         Utility::DropCast(_) => "DROP CAST",
         Utility::CreateTrigger(_) => "CREATE TRIGGER",
         Utility::DropTrigger(_) => "DROP TRIGGER",
-        Utility::CreateRule(_) => "CREATE RULE",
+        Utility::CreateRule(..) => "CREATE RULE",
         Utility::DropRule(_) => "DROP RULE",
         Utility::RenameMember(rename) if rename.is_rule => "ALTER RULE",
         Utility::RenameMember(_) => "ALTER TRIGGER",

@@ -27,7 +27,7 @@ fn has(catalog: &Catalog, object: &ObjectRef) -> bool {
         Part::Constraint(id) => {
             table.checks.iter().any(|check| check.id == id) || table.indexes.iter().any(|i| i.id == id)
         }
-        Part::Default(_) | Part::Trigger(_) | Part::Policy(_) => false,
+        Part::Default(_) | Part::Trigger(_) | Part::Policy(_) | Part::Rule(_) => false,
     }
 }
 

@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::corrupt;
 use crate::SqlError;
+use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::{RuleDesc, RuleEvent};
 
 #[derive(Clone, PartialEq, Message)]
@@ -21,10 +22,25 @@ pub(super) struct StoredRule {
     condition: Option<String>,
     #[prost(string, repeated, tag = "6")]
     actions: Vec<String>,
+    #[prost(message, repeated, tag = "7")]
+    uses: Vec<StoredUse>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredUse {
+    #[prost(uint32, tag = "1")]
+    object: u32,
+    /// Attribute number; 0: all of it.
+    #[prost(int32, tag = "2")]
+    column: i32,
 }
 
 impl From<&RuleDesc> for StoredRule {
     fn from(rule: &RuleDesc) -> StoredRule {
+        let stored = |used: &ObjectRef| {
+            let column = if let Part::Column(attnum) = used.part { attnum.into() } else { 0 };
+            StoredUse { object: used.object, column }
+        };
         StoredRule {
             id: rule.id,
             name: rule.name.clone(),
@@ -32,6 +48,7 @@ impl From<&RuleDesc> for StoredRule {
             is_instead: rule.is_instead,
             condition: rule.condition.clone(),
             actions: rule.actions.clone(),
+            uses: rule.uses.iter().map(stored).collect(),
         }
     }
 }
@@ -41,8 +58,13 @@ impl TryFrom<StoredRule> for RuleDesc {
 
     fn try_from(stored: StoredRule) -> Result<RuleDesc, SqlError> {
         let event = u8::try_from(stored.event).ok().and_then(RuleEvent::of_letter);
-        let StoredRule { id, name, is_instead, condition, actions, .. } = stored;
+        let StoredRule { id, name, is_instead, condition, actions, uses, .. } = stored;
+        let used = |StoredUse { object, column }: StoredUse| ObjectRef {
+            object,
+            part: if column == 0 { Part::Whole } else { Part::Column(column as i16) },
+        };
+        let uses = uses.into_iter().map(used).collect();
         let event = event.ok_or_else(|| corrupt("a rule for an unknown event"))?;
-        Ok(RuleDesc { id, name, event, is_instead, condition, actions })
+        Ok(RuleDesc { id, name, event, is_instead, condition, actions, uses })
     }
 }

@@ -62,6 +62,7 @@ fn described(source: &dyn CatalogSource) -> Vec<Described> {
                 }
                 Part::Trigger(id) => (*id, 2620, 0),
                 Part::Policy(id) => (*id, 3256, 0),
+                Part::Rule(id) => (*id, 2618, 0),
                 Part::Default(_) | Part::Array => continue,
             };
             all.push((id, class, column, text.clone()));
