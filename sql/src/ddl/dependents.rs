@@ -54,6 +54,13 @@ fn doomed(catalog: &Catalog, roots: &[ObjectRef]) -> Vec<Doomed> {
             let needs = needs.iter().filter(|(user, need)| is_needed(need.on) && !covers(object, *user));
             found.extend(needs.map(|(user, need)| (*user, need.strength)));
         }
+        if let Some(extension) =
+            catalog.get(object.object).filter(|found| found.kind == RelationKind::Extension)
+        {
+            found.extend(
+                catalog.users_of_extension(&extension.name).into_iter().map(|user| (user, Strength::Normal)),
+            );
+        }
         // Its own parts are the oldest, though TRUNCATE gives new numbers to indexes.
         found.sort_by_key(|(user, _)| (user.object == object.object, Reverse(age(*user))));
         found.reverse();
