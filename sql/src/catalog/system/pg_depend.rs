@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cell::*;
 use super::pg_attrdef::defaults;
 use super::{CatalogSource, Row};
-use crate::catalog::dependency::referenced;
+use crate::catalog::dependency::{Dependency, Part, Strength, referenced};
 use crate::catalog::{FIRST_USER_OID, RelationKind, TypeForm};
 use crate::types::builtin::TYPES;
 
@@ -25,6 +25,8 @@ const TYPE_CATALOG: u32 = 1247;
 const EXTENSIONS: u32 = 3079;
 const OPERATORS: u32 = 2617;
 const CASTS: u32 = 2605;
+const TRIGGERS: u32 = 2620;
+const POLICIES: u32 = 3256;
 
 /// Something needs a relation, or a column of it.
 fn needs(object: (u32, u32), relation: u32, column: i16, kind: u8) -> Row {
@@ -136,6 +138,36 @@ fn constraints(source: &dyn CatalogSource, table: &TableDesc, users: &Users, row
     }
 }
 
+/// What the triggers, policies and rules of a relation need.
+fn members(relation: &TableDesc, users: &Users, rows: &mut Vec<Row>) {
+    if relation.triggers.is_empty() && relation.policies.is_empty() && relation.rules.is_empty() {
+        return;
+    }
+    let all = relation.dependencies();
+    let mut found = BTreeSet::new();
+    for Dependency { by, on, strength } in &all {
+        let object = match *by {
+            Part::Trigger(id) => (TRIGGERS, id),
+            Part::Policy(id) => (POLICIES, id),
+            Part::Rule(id) => (RULES, id),
+            _ => continue,
+        };
+        let Some(class) = users.get(&on.object) else { continue };
+        // What needs a column needs its relation, too.
+        let is_column = |other: &Dependency| {
+            (other.by, other.on.object) == (*by, on.object) && matches!(other.on.part, Part::Column(_))
+        };
+        found.insert(match (on.part, strength) {
+            (Part::Column(attnum), _) => (object, (*class, on.object), attnum, b'n'),
+            (Part::Trigger(whole), _) => (object, (TRIGGERS, whole), 0, b'P'),
+            (_, Strength::Auto) => (object, (*class, on.object), 0, b'a'),
+            _ if all.iter().any(is_column) => continue,
+            _ => (object, (*class, on.object), 0, b'n'),
+        });
+    }
+    rows.extend(found.into_iter().map(|(object, other, column, kind)| depends(object, other, column, kind)));
+}
+
 /// What aggregates, operators and casts are made of.
 fn defined(source: &dyn CatalogSource, users: &Users, rows: &mut Vec<Row>) {
     let mut all = source.routines();
@@ -166,6 +198,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     types_and_routines(source, &users, &mut rows);
     for relation in &relations {
         constraints(source, relation, &users, &mut rows);
+        members(relation, &users, &mut rows);
         let object = (RELATIONS, relation.id);
         rows.push(depends(object, (SCHEMAS, relation.schema), 0, b'n'));
         if relation.kind != RelationKind::Sequence {
