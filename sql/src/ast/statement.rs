@@ -957,8 +957,17 @@ pub struct Explain {
     pub timing: bool,
     /// SUMMARY: how long it took.
     pub summary: bool,
-    /// FORMAT JSON.
-    pub json: bool,
+    /// FORMAT, unless it is TEXT.
+    pub document: Option<DocumentFormat>,
+}
+
+/// How EXPLAIN writes a plan for programs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum DocumentFormat {
+    Json,
+    Yaml,
+    Xml,
 }
 
 /// A table that VACUUM or ANALYZE names.

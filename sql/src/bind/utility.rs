@@ -160,7 +160,7 @@ impl Binder<'_> {
                     costs: explain.costs,
                     timing: explain.timing,
                     summary: explain.summary,
-                    json: explain.json,
+                    document: explain.document,
                 };
                 let plan = plan(&explain.statement, self.catalog, &self.params, self.settings)?;
                 if let Planned::Query(query) = &plan {

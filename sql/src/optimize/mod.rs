@@ -9,7 +9,7 @@ mod conditions;
 mod direct;
 mod estimate;
 mod explain;
-mod explain_json;
+mod explain_document;
 mod extremes;
 mod family;
 mod groups;
@@ -30,7 +30,7 @@ pub(crate) mod walk;
 pub use direct::direct;
 pub use estimate::{has_outgrown, measure_table, table_rows};
 pub use explain::explain;
-pub use explain_json::{Measured, explain_json};
+pub use explain_document::{Measured, explain_document};
 pub use implication::implies;
 
 use std::cell::Cell;

@@ -5,8 +5,8 @@ use cairn_txn::LockStrength;
 use super::Parser;
 use super::lex::Kind;
 use crate::ast::{
-    Analyze, Declare, DiscardTarget, Execute, Explain, Fetch, Isolation, KeysOf, LockTable, Movement,
-    Prepare, Set, SetConstraints, Statement, TendedTable, TransactionModes, Vacuum,
+    Analyze, Declare, DiscardTarget, DocumentFormat, Execute, Explain, Fetch, Isolation, KeysOf, LockTable,
+    Movement, Prepare, Set, SetConstraints, Statement, TendedTable, TransactionModes, Vacuum,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::types::TextContext;
@@ -258,7 +258,7 @@ impl Parser<'_> {
         let mut analyze = false;
         let mut verbose = false;
         let mut costs = true;
-        let (mut timing, mut summary, mut json) = (None, None, false);
+        let (mut timing, mut summary, mut document) = (None, None, None);
         if self.is("(") {
             self.parenthesized(|p| {
                 let position = p.token.start;
@@ -281,14 +281,19 @@ impl Parser<'_> {
                     }
                     "format" => {
                         let format = p.option_word()?.to_ascii_lowercase();
-                        json = format == "json";
-                        if !json && format != "text" {
-                            return Err(SqlError::unsupported(format!(
-                                "EXPLAIN format {}",
-                                format.to_ascii_uppercase()
-                            ))
-                            .at(position));
-                        }
+                        document = match format.as_str() {
+                            "text" => None,
+                            "json" => Some(DocumentFormat::Json),
+                            "yaml" => Some(DocumentFormat::Yaml),
+                            "xml" => Some(DocumentFormat::Xml),
+                            _ => {
+                                let message =
+                                    format!("unrecognized value for EXPLAIN option \"format\": \"{format}\"");
+                                return Err(
+                                    SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message).at(position)
+                                );
+                            }
+                        };
                     }
                     _ => {
                         return Err(SqlError::new(
@@ -323,7 +328,7 @@ impl Parser<'_> {
             costs,
             timing,
             summary,
-            json,
+            document,
         })))
     }
 

@@ -184,8 +184,8 @@ pub struct ExplainOptions {
     pub costs: bool,
     pub timing: bool,
     pub summary: bool,
-    /// FORMAT JSON.
-    pub json: bool,
+    /// FORMAT, unless it is TEXT.
+    pub document: Option<ast::DocumentFormat>,
 }
 
 /// A table to create.

@@ -16,7 +16,12 @@ pub fn text_column(name: &str) -> OutputColumn {
 
 /// The column of EXPLAIN.
 pub fn plan_column(options: ExplainOptions) -> OutputColumn {
-    let kind = if options.json { TypeKind::Json } else { TypeKind::Text };
+    // There is no type xml.
+    let kind = if options.document == Some(crate::ast::DocumentFormat::Json) {
+        TypeKind::Json
+    } else {
+        TypeKind::Text
+    };
     OutputColumn { ty: Type::new(kind), ..text_column("QUERY PLAN") }
 }
 

@@ -1,5 +1,6 @@
 //! EXPLAIN: the plan's lines, with what was measured if it was run.
 
+use crate::ast::DocumentFormat;
 use crate::exec::Meter;
 use crate::optimize::{self, Measured};
 use crate::plan::{ExplainOptions, QueryPlan};
@@ -12,9 +13,10 @@ pub fn explain(plan: &QueryPlan, options: ExplainOptions, meters: Option<&[Meter
     })
 }
 
-/// The same as a JSON document. `millis`: how long all of it took.
-pub fn explain_json(
+/// The same as a document. `millis`: how long all of it took.
+pub fn explain_document(
     plan: &QueryPlan,
+    format: DocumentFormat,
     options: ExplainOptions,
     meters: Option<&[Meter]>,
     millis: Option<f64>,
@@ -34,7 +36,7 @@ pub fn explain_json(
         measured
     };
     let last = millis.map(|millis| ("Execution Time", format!("{millis:.3}"))).into_iter().collect();
-    optimize::explain_json(&plan.root, options.costs, options.verbose, &measured, &last)
+    optimize::explain_document(&plan.root, format, options.costs, options.verbose, &measured, last)
 }
 
 fn measured(meter: Option<Meter>, timing: bool) -> String {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::aside::{detaches_aside, gives_way};
 use super::describe::plan_column;
-use super::explain::{explain, explain_json};
+use super::explain::{explain, explain_document};
 use super::plan_cache::{Compiled, Executable};
 use super::portal::{no_statement, utility_of};
 use super::run::{Fetch, read_only};
@@ -450,9 +450,9 @@ impl Session {
             }
         };
         if !options.analyze {
-            return Ok(match options.json {
-                true => vec![explain_json(plan, options, None, None)],
-                false => explain(plan, options, None),
+            return Ok(match options.document {
+                Some(format) => vec![explain_document(plan, format, options, None, None)],
+                None => explain(plan, options, None),
             });
         }
         let clock = self.node.db().store().env().clock.clone();
@@ -475,9 +475,9 @@ impl Session {
         while self.next_batch(&executable, &mut *operator, &mut eval, &memory).await?.is_some() {}
         self.txn.as_deref_mut().expect("it ran in it").statements += 1;
         let millis = (clock.monotonic_nanos() - start) as f64 / 1e6;
-        if options.json {
+        if let Some(format) = options.document {
             let millis = options.summary.then_some(millis);
-            return Ok(vec![explain_json(plan, options, Some(&meters.read()), millis)]);
+            return Ok(vec![explain_document(plan, format, options, Some(&meters.read()), millis)]);
         }
         let mut lines = explain(plan, options, Some(&meters.read()));
         if options.summary {
