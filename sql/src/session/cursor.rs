@@ -288,6 +288,9 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<u64> {
         let name = &fetch.cursor.name;
+        if !self.cursors.contains(name) && self.portals.contains_key(name) {
+            return Box::pin(self.move_portal(fetch, sink)).await;
+        }
         let mut cursor = self.cursors.open.remove(name).ok_or_else(|| no_cursor(name))?;
         if cursor.is_broken {
             self.cursors.open.insert(name.clone(), cursor);

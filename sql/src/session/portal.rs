@@ -10,7 +10,7 @@ use super::plan_cache::{Compiled, PlanKey};
 use super::run::Fetch;
 use super::statements::Origin;
 use super::{Format, ResultSink, Session, Work};
-use crate::ast::Statement;
+use crate::ast::{self, Movement, Statement};
 use crate::batch::Batch;
 use crate::exec::{Memory, Operator};
 use crate::expr::EvalContext;
@@ -86,6 +86,8 @@ pub struct Running {
     pub next_row: usize,
     /// Rows returned by this Execute.
     pub returned: u64,
+    /// They are counted, and not returned: MOVE.
+    pub skips: bool,
     /// The operators are at their end.
     pub done: bool,
     /// Where they read when they are called again; absent at first.
@@ -400,6 +402,41 @@ impl Session {
         let text = portal.prepared.text.clone();
         let work = Work { is_simple: false, statement, text, compiled, params, formats };
         self.run_utility(work, sink, false).await
+    }
+
+    /// MOVE of a portal that Bind has made, by which drivers pass over rows; returns how many there were.
+    pub(super) async fn move_portal(&mut self, fetch: &ast::Fetch, sink: &mut dyn ResultSink) -> Result<u64> {
+        let refused =
+            || SqlError::unsupported("anything but MOVE FORWARD in a query's portal of the protocol");
+        let count = match fetch.movement {
+            Movement::Forward(None) => Some(0),
+            Movement::Forward(Some(count)) => u32::try_from(count).ok().filter(|count| *count > 0),
+            _ => None,
+        };
+        let count = count.filter(|_| fetch.skip).ok_or_else(refused)?;
+        let name = &fetch.cursor.name;
+        let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
+        // The journal knows of portals by their Executes only.
+        self.journal.give_up();
+        if portal.is_fresh() {
+            let reads = |compiled: &Arc<Compiled>| matches!(&compiled.planned, Planned::Query(plan) if !plan.changes_rows);
+            let compiled =
+                self.compile_prepared(&portal.prepared).await?.filter(reads).ok_or_else(refused)?;
+            let opens = Fetch { seen: portal.seen, opens: true, ..Fetch::PLAIN };
+            let (_, state) =
+                self.run_query(&compiled, &portal.prepared, portal.params.clone(), opens, sink).await?;
+            (portal.compiled, portal.state) = (Some(compiled), state);
+        }
+        let (mut moved, compiled) = (0, portal.compiled.clone());
+        if let (PortalState::Running(running), Some(Planned::Query(plan))) =
+            (&mut portal.state, compiled.as_ref().map(|compiled| &compiled.planned))
+        {
+            running.skips = true;
+            self.resume(running, plan, &[], count, sink).await?;
+            (moved, running.skips) = (running.returned, false);
+        }
+        self.portals.insert(name.clone(), portal);
+        Ok(moved)
     }
 
     /// In a failed transaction only its end is accepted.

@@ -416,6 +416,7 @@ impl Session {
             ready: Default::default(),
             next_row: 0,
             returned: 0,
+            skips: false,
             done: false,
             view: None,
         });
@@ -544,10 +545,12 @@ impl Session {
                     if left == 0 {
                         return Ok(false);
                     }
-                    let at = batch.physical(running.next_row);
-                    row.clear();
-                    row.extend(batch.columns.iter().map(|c| c.get(at)));
-                    sink.row(&row, &plan.columns, formats);
+                    if !running.skips {
+                        let at = batch.physical(running.next_row);
+                        row.clear();
+                        row.extend(batch.columns.iter().map(|c| c.get(at)));
+                        sink.row(&row, &plan.columns, formats);
+                    }
                     running.next_row += 1;
                     running.returned += 1;
                     left -= 1;

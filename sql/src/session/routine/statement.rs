@@ -116,6 +116,7 @@ impl Session {
             ready: Default::default(),
             next_row: 0,
             returned: 0,
+            skips: false,
             done: false,
             view: None,
         });
