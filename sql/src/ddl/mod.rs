@@ -63,7 +63,7 @@ use crate::catalog::namespace::is_built_in;
 use crate::catalog::privilege::Rights;
 use crate::catalog::sequence::Leaving;
 use crate::catalog::shared_map::SharedMap;
-use crate::catalog::{Catalog, Oid, RelationKind, TableDesc, oids, store};
+use crate::catalog::{Catalog, Oid, RelationKind, TableDesc, oids, store, system};
 use crate::exec::references::Deferred;
 use crate::expr::EvalContext;
 use crate::role::{Acting, Role};
@@ -493,6 +493,9 @@ impl Ddl<'_> {
 
     /// The error for a relation that is not there.
     fn undefined(&self, name: &ObjectName) -> SqlError {
+        if system::lookup(name.schema.as_deref(), &name.name).is_some() {
+            return SqlError::unsupported(format!("{} with \"{name}\" of the system", self.verb));
+        }
         let missing = name.schema.as_ref().filter(|schema| self.catalog().schema_named(schema).is_none());
         missing.map_or_else(
             || {

@@ -49,6 +49,9 @@ impl Session {
             loop {
                 let View { catalog, search_path, .. } = &*self.derived().view;
                 let view = CatalogView { catalog: catalog.clone(), search_path: search_path.clone() };
+                if view.system_view(name.schema.as_deref(), &name.name).is_some() {
+                    return Err(SqlError::unsupported(format!("LOCK of \"{name}\"")));
+                }
                 let found = view.table(name.schema.as_deref(), &name.name).ok_or_else(|| {
                     SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
                 })?;

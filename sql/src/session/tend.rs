@@ -218,6 +218,10 @@ impl Session {
             found.extend(tables.map(|table| Tended { table, columns: Vec::new(), is_named: false }));
         }
         for TendedTable { name, columns } in named {
+            // Their rows are made when they are read: there is no garbage, and nothing to estimate.
+            if view.system_view(name.schema.as_deref(), &name.name).is_some() {
+                continue;
+            }
             let table = view.table(name.schema.as_deref(), &name.name).ok_or_else(|| {
                 SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
             })?;
