@@ -71,6 +71,9 @@ pub struct DbConfig {
     pub turn_micros: u64,
     /// When ranges split and merge by themselves (default: never).
     pub sizing: Option<Sizing>,
+    /// Whether a commit over ranges sends its record together with its intents (default true, [`crate::leaseholder::staging`]);
+    /// else behind them, as those do that write many keys.
+    pub parallel_commit: bool,
     /// Mistakes to make, so that tests can show that they are noticed. For tests only.
     pub faults: Faults,
 }
@@ -122,6 +125,8 @@ pub struct Faults {
     pub abort_unasked: bool,
     /// The same for committed.
     pub commit_unasked: bool,
+    /// Who has said that a staging transaction lacks an intent lays it all the same.
+    pub late_intents: bool,
 }
 
 impl Default for DbConfig {
@@ -143,6 +148,7 @@ impl Default for DbConfig {
             gap_lag_micros: 50_000,
             turn_micros: 0,
             sizing: None,
+            parallel_commit: true,
             faults: Faults::default(),
         }
     }

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::block::values;
 use cairn_kv::mvcc::{ProvisionalValue, Strength, TxnId, decode_lock_value, parse_lock_key};
 use cairn_kv::version::in_span;
+use cairn_kv::{Timestamp, local_keys};
 use cairn_raft::command::Body;
 use cairn_raft::log_reader::{Fate, LogEntry, LogReader};
+use cairn_txn::leaseholder::record::{RecordStatus, TxnRecord};
 
 use super::log_entries::{Transaction, reader, state};
 use super::objects::{Objects, storage};
@@ -21,11 +22,14 @@ table! {
     "log_writes" 13905 { "table_name" Text, "index_name" Text, "key" Text, "row" Json, "operation" Text, "transaction_id" Uuid, "committed_at" TimestampTz, "state" Text, "range_id" Int8, "log_index" Int8, "hlc" Text }
 }
 
+/// The state of a parallel commit of which the log has no verdict: it has committed if all of its intents are there.
+const STAGING: &str = "staging";
+
 struct Writes {
     reader: LogReader,
     objects: Objects,
     /// When transactions committed whose writes stand in earlier entries, as intents, and what became of that.
-    commits: BTreeMap<TxnId, (Timestamp, Fate)>,
+    commits: BTreeMap<TxnId, (Timestamp, &'static str)>,
     /// Where the keys lie that are wanted.
     spans: Vec<(Bytes, Bytes)>,
     /// Entries that were read and not shown yet.
@@ -41,16 +45,30 @@ fn open(inspected: &Inspected, wanted: &Wanted) -> Result<Box<dyn StoreRows>> {
 }
 
 /// The commits of transactions that laid intents: their own entries write no row.
-fn commits_of_intents(mut reader: LogReader) -> Result<BTreeMap<TxnId, (Timestamp, Fate)>> {
-    let mut commits = BTreeMap::new();
+fn commits_of_intents(mut reader: LogReader) -> Result<BTreeMap<TxnId, (Timestamp, &'static str)>> {
+    let (mut commits, records) = (BTreeMap::new(), local_keys::txn_records());
     while let Some(entries) = reader.next_entries().map_err(storage)? {
         for entry in entries.iter().filter(|entry| matches!(entry.fate, Fate::Applied | Fate::Unknown)) {
-            if let Some(Body::Command(effects)) = entry.payload.as_ref().map(|payload| &payload.body)
+            let Some(Body::Command(effects)) = entry.payload.as_ref().map(|payload| &payload.body) else {
+                continue;
+            };
+            for write in effects.local.iter().filter(|write| write.key.starts_with(&records)) {
+                let (_, id) = local_keys::parse_txn_record(&write.key).map_err(storage)?;
+                match write.value.as_deref().map(TxnRecord::read).transpose().map_err(storage)? {
+                    Some(record) if record.status() == RecordStatus::Staging => {
+                        commits.entry(id).or_insert((Timestamp(record.commit_ts), STAGING));
+                    }
+                    None if commits.get(&id).is_some_and(|(_, state)| *state == STAGING) => {
+                        commits.remove(&id);
+                    }
+                    _ => {}
+                }
+            }
+            if let Transaction { id: Some(id), committed } = Transaction::of(effects)?
                 && effects.writes.is_empty()
-                && let Transaction { id: Some(id), committed } = Transaction::of(effects)?
                 && !committed.is_zero()
             {
-                commits.insert(id, (committed, entry.fate));
+                commits.insert(id, (committed, state(entry.fate)));
             }
         }
     }
@@ -91,7 +109,7 @@ impl Writes {
                 None => Ok(vec![(Bytes::copy_from_slice(key), Vec::new())]),
             };
             let outcome = match (entry.fate, self.commits.get(&id)) {
-                (Fate::Applied, Some((committed, fate))) => (*committed, state(*fate)),
+                (Fate::Applied, Some(outcome)) => *outcome,
                 (Fate::Applied, None) => (Timestamp::ZERO, "uncommitted"),
                 (fate, _) => (Timestamp::ZERO, state(fate)),
             };

@@ -414,7 +414,7 @@ impl Here {
         reads: &mut ReadSet,
         settling: Settling,
     ) -> Result<(), TxnError> {
-        let Settling { read_ts, commit_ts, lays } = settling;
+        let Settling { read_ts, commit_ts, lays, staging } = settling;
         let request = Settlement {
             isolation: asking.options.isolation,
             read_ts,
@@ -422,6 +422,7 @@ impl Here {
             locks: locks.iter(),
             reads,
             lays,
+            staging,
             patience: asking.patience(),
         };
         self.leaseholder.settle(self.prepared.as_ref(), request).await

@@ -16,7 +16,10 @@ use super::participant::{Asking, Preparing, Settling, Writes};
 use super::sides::{AnySide, Side};
 use crate::leaseholder::admit::behind;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
-use crate::{Txn, TxnError};
+use crate::leaseholder::propose::{given_up, with_grace};
+use crate::leaseholder::staging::listed;
+use crate::wire::{Span, Staging};
+use crate::{CancelToken, Txn, TxnError};
 
 /// What a transaction commits, by the captains of the crews that have the keys.
 pub(crate) type WritesByCrew = BTreeMap<RangeId, Vec<KeyWrite>>;
@@ -95,9 +98,10 @@ impl Txn {
     /// Commits a transaction all of whose writes are intents, where it has something at several leaseholders.
     pub(crate) async fn commit_laid(&mut self) -> Result<Timestamp, TxnError> {
         let intents = self.intents.as_deref().expect("it has intents");
-        let parts = intents.laid.iter().map(|(captain, (first, last))| {
-            (*captain, (Preparing::Intents, span_of(first, last)))
-        });
+        let parts = intents
+            .laid
+            .iter()
+            .map(|(captain, (first, last))| (*captain, (Preparing::Intents, span_of(first, last))));
         let (identity, anchor, parts) = (intents.identity.clone(), intents.anchored, parts.collect());
         self.cross(Crossing { identity, read_ts: self.read_ts, anchor, parts }).await
     }
@@ -107,11 +111,14 @@ impl Txn {
         for side in &mut sides {
             side.earlier_reads.append(side.reads);
         }
-        let outcome = crossing.commit(&asking, &mut sides).await;
+        let staging = crossing.staging(&asking, &sides);
+        let is_staged = staging.is_some();
+        let outcome = crossing.commit(&asking, &mut sides, staging).await;
         match &outcome {
             Ok(commit_ts) => {
-                let others = sides.iter_mut().filter(|side| side.captain != crossing.anchor);
-                join_all(others.map(|side| side.participant.has_committed(*commit_ts))).await;
+                // Until a staging record says committed, only the anchor may act on it: the others ask that one.
+                let told = sides.iter_mut().filter(|side| (side.captain == crossing.anchor) == is_staged);
+                join_all(told.map(|side| side.participant.has_committed(*commit_ts))).await;
             }
             // It may start over, with the locks that it has.
             Err(TxnError::Retry { .. }) => {
@@ -129,29 +136,79 @@ fn span_of(first: &Bytes, last: &Bytes) -> (Bytes, Bytes) {
 }
 
 impl Crossing {
-    async fn commit(&self, asking: &Asking<'_>, sides: &mut [AnySide<'_>]) -> Result<Timestamp, TxnError> {
+    /// Whether a leaseholder has a say in it.
+    fn has_part(&self, side: &AnySide<'_>) -> bool {
+        let rests_on_it = side.locks.iter().next().is_some() || !side.earlier_reads.is_empty();
+        rests_on_it || self.parts.contains_key(&side.captain)
+    }
+
+    /// Where others than the anchor's leaseholder have intents.
+    fn elsewhere(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let others = self.parts.iter().filter(|(captain, _)| **captain != self.anchor);
+        others.map(|(_, (_, span))| span.clone())
+    }
+
+    /// Its staging record, if it can have one ([`crate::leaseholder::staging`]).
+    fn staging(&self, asking: &Asking<'_>, sides: &[AnySide<'_>]) -> Option<Staging> {
+        let config = &asking.db.config;
+        let all_write = sides.iter().filter(|side| self.has_part(side)).count() == self.parts.len();
+        // What is watched has to be counted before the client hears of it.
+        let is_watched = |(first, behind): &(Bytes, Bytes)| {
+            config
+                .watched
+                .as_ref()
+                .is_some_and(|(start, end)| start < behind && (end.is_empty() || first < end))
+        };
+        if !config.parallel_commit || !all_write || self.parts.values().any(|(_, span)| is_watched(span)) {
+            return None;
+        }
+        let writes = self.parts.values().map(|(what, _)| match what {
+            Preparing::Writes(writes) => Some(&writes.keys),
+            Preparing::Intents => None,
+        });
+        let keys = listed(writes.collect::<Option<Vec<_>>>()?.into_iter().flatten().map(|write| &write.key))?;
+        Some(Staging { keys, elsewhere: self.elsewhere().map(|(start, end)| Span { start, end }).collect() })
+    }
+
+    async fn commit(
+        &self,
+        asking: &Asking<'_>,
+        sides: &mut [AnySide<'_>],
+        mut staging: Option<Staging>,
+    ) -> Result<Timestamp, TxnError> {
         let has_side = |captain: &RangeId| sides.iter().any(|side| side.captain == *captain);
         assert!(self.parts.keys().all(has_side), "nothing that is written is left out");
         let commit_ts = self.prepare(asking, sides).await?;
-        let settling = |side: &AnySide<'_>| Settling {
-            read_ts: self.read_ts,
-            commit_ts,
-            lays: side.captain != self.anchor && self.parts.contains_key(&side.captain),
-        };
+        let is_staged = staging.is_some();
         // All at once: each may wait for one that waits for this transaction elsewhere.
-        let has_part = |side: &AnySide<'_>| {
-            let rests_on_it = side.locks.iter().next().is_some() || !side.earlier_reads.is_empty();
-            rests_on_it || self.parts.contains_key(&side.captain)
-        };
-        let settled = join_all(sides.iter_mut().filter(|side| has_part(side)).map(|side| {
-            let settling = settling(side);
+        let settled = join_all(sides.iter_mut().filter(|side| self.has_part(side)).map(|side| {
+            let is_anchor = side.captain == self.anchor;
+            let lays = if is_anchor { is_staged } else { self.parts.contains_key(&side.captain) };
+            let staging = staging.take_if(|_| is_anchor);
+            let settling = Settling { read_ts: self.read_ts, commit_ts, lays, staging };
             side.participant.settle(asking, side.locks, side.earlier_reads, settling)
         }));
-        settled.await.into_iter().collect::<Result<(), TxnError>>()?;
-        let elsewhere = self.parts.iter().filter(|(captain, _)| **captain != self.anchor);
-        let elsewhere = elsewhere.map(|(_, (_, span))| span.clone()).collect();
-        let decides = sides.iter_mut().find(|side| side.captain == self.anchor).expect("it has turned there");
-        decides.participant.decide(asking, &self.identity, elsewhere).await
+        match settled.await.into_iter().collect::<Result<(), TxnError>>() {
+            Ok(()) if is_staged => Ok(commit_ts),
+            Err(error) if is_staged => self.verdict(asking, error).await,
+            Ok(()) => {
+                let decides =
+                    sides.iter_mut().find(|side| side.captain == self.anchor).expect("it has turned there");
+                decides.participant.decide(asking, &self.identity, self.elsewhere().collect()).await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// A leaseholder that has answered with `error` may have laid its intents all the same, and so have committed the transaction:
+    /// the anchor finds out.
+    async fn verdict(&self, asking: &Asking<'_>, error: TxnError) -> Result<Timestamp, TxnError> {
+        let never = CancelToken::default();
+        let found = asking.db.find_commit(&self.identity, None, error.to_string(), &never);
+        match with_grace(asking.db.store(), &asking.options.cancel, found).await.ok_or_else(given_up)? {
+            Err(TxnError::Retry { .. }) => Err(error),
+            outcome => outcome,
+        }
     }
 
     /// Has all writes latched; returns the lowest timestamp at which they can be committed.

@@ -26,6 +26,7 @@ use crate::leaseholder::lock::{Patience, Wanted};
 use crate::leaseholder::read::Row;
 use crate::leaseholder::slot::{KeyHash, Stamp};
 use crate::leaseholder::watched::Watch;
+use crate::wire::Staging;
 use crate::{Db, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
 
 /// A transaction's side towards the leaseholder of its keys.
@@ -155,12 +156,13 @@ impl Terms {
 }
 
 /// Where a commit over several crews is settled.
-#[derive(Clone, Copy)]
 pub(crate) struct Settling {
     pub(crate) read_ts: Timestamp,
     pub(crate) commit_ts: Timestamp,
     /// What was prepared is laid as intents.
     pub(crate) lays: bool,
+    /// The anchor is there, and a staging record goes with them.
+    pub(crate) staging: Option<Staging>,
 }
 
 /// Writes to commit by one command.

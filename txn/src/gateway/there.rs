@@ -726,7 +726,7 @@ impl There {
         reads: &ReadSet,
         settling: Settling,
     ) -> Result<(), TxnError> {
-        let Settling { read_ts, commit_ts, lays } = settling;
+        let Settling { read_ts, commit_ts, lays, staging } = settling;
         let reads =
             if self.has_prepared { Reads::default() } else { self.stage_reads(asking, locks, reads).await? };
         let settle = Settle {
@@ -735,6 +735,7 @@ impl There {
             commit_ts: commit_ts.0,
             reads,
             lays,
+            staging,
         };
         self.step(asking, locks, Body::Settle(settle)).await.map(|_| ())
     }

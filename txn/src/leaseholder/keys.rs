@@ -74,6 +74,7 @@ impl Keys {
             Body::Decide(decide) => self.have(&decide.identity.anchor),
             Body::FindCommit(find) => self.have(&find.identity.anchor),
             Body::AskOutcome(identity) => self.have(&identity.anchor),
+            Body::AskIntents(asked) => asked.keys.iter().all(|key| self.have(key)),
             Body::Split(split) | Body::SplitApart(split) | Body::Merge(split) => self.have(&split.key),
             Body::Clear(clear) => span(&clear.span),
             Body::Conclude(conclude) => span(&conclude.span),

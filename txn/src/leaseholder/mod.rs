@@ -16,6 +16,7 @@
 //! - [`tenure`], [`resume`]: from when to when all of this holds, and what outlives it
 //! - [`watched`], [`followed`]: commits that gateways want to know of
 //! - [`ranges`]: commands and commits over several ranges
+//! - [`staging`]: how these, and those over crews, take one replication until the answer
 //! - [`keys`], [`prepared`]: where there are several crews, whose keys are whose, and commits over them
 //!
 //! The local gateway calls it as functions on plain arguments ([`crate::wire`] tells of the others). All that is here is
@@ -48,6 +49,7 @@ pub mod search;
 pub mod serve;
 pub mod session;
 pub mod slot;
+pub mod staging;
 pub mod tenure;
 pub mod timestamp_cache;
 pub mod watched;
@@ -107,6 +109,8 @@ pub struct Leaseholder {
     pub live: LiveTxns,
     /// From a commit until its intents begin to be resolved.
     resolve_lag: Duration,
+    /// Whether records go out together with the intents.
+    stages: bool,
     /// Mistakes planted by tests.
     pub faults: Faults,
     /// The range whose lease it has: that stands for its crew.
@@ -171,6 +175,7 @@ impl Leaseholder {
             holders: IntentHolders::default(),
             live: LiveTxns::new(thresholds.gc),
             resolve_lag: Duration::from_micros(config.resolve_lag_micros),
+            stages: config.parallel_commit,
             faults: config.faults,
             captain,
             lease,

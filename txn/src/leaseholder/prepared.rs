@@ -12,7 +12,8 @@
 //!    there the transaction commits, or nowhere. The client has its answer.
 //! 4. **Conclude.** The intents become versions, and their latches go. When that is so everywhere the record goes.
 //!
-//! Where one leaseholder alone has writes, there are no intents, and no record: it is its commit as ever.
+//! Where one leaseholder alone has writes, there are no intents, and no record: it is its commit as ever. Where all have some, and the keys are
+//! few, the anchor's leaseholder lays intents, too, with a staging record, and the client has its answer after the second step ([`super::staging`]).
 //!
 //! # Why readers see all of it or nothing
 //!
@@ -61,10 +62,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
-use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::{SeqNum, TxnId};
-use cairn_kv::{Timestamp, local_keys};
 use cairn_raft::ProposeError;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -76,7 +76,7 @@ use super::intent_holder::IntentHolder;
 use super::latch::{LatchGuard, LatchSet};
 use super::lock::{Patience, TakenLock};
 use super::lock_table::Requester;
-use super::ranges::{intents, propose_apart, resolution};
+use super::ranges::{lay_commit, propose_apart, resolution};
 use super::record::{RecordSpan, RecordStatus, TxnRecord};
 use super::slot::KeyHash;
 use super::{Leaseholder, Own};
@@ -84,7 +84,7 @@ use crate::crews::parts_of;
 use crate::gateway::held_locks::HeldLock;
 use crate::gateway::read_set::ReadSet;
 use crate::wire::convert::{flatten, intervals, malformed};
-use crate::wire::{Body, Conclude, Ended, NodeId, Outcome, Span};
+use crate::wire::{Body, Conclude, Ended, NodeId, Outcome, Span, Staging};
 use crate::{CancelToken, Isolation, TxnError};
 
 /// Between two attempts where another leaseholder, or most replicas, are out of reach.
@@ -150,6 +150,10 @@ struct State {
     is_settled: bool,
     /// Whoever has the anchor may decide that it commits, and there may be intents.
     is_promised: bool,
+    /// The anchor is here, and this record may be.
+    staging: Option<TxnRecord>,
+    /// Nothing of it is on its way to the log, nor will be.
+    is_at_rest: bool,
     /// Somebody sees to its end.
     is_ending: bool,
     has_ended: bool,
@@ -229,8 +233,10 @@ pub struct Settlement<'a> {
     pub locks: std::slice::Iter<'a, HeldLock>,
     /// What it read here.
     pub reads: &'a mut ReadSet,
-    /// The anchor is elsewhere: what was prepared is laid as intents.
+    /// What was prepared is laid as intents.
     pub lays: bool,
+    /// The anchor is here, and a staging record goes with them.
+    pub staging: Option<Staging>,
     /// How long it may wait for others.
     pub patience: Patience<'a>,
 }
@@ -250,6 +256,8 @@ impl Prepared {
             is_settled: false,
             // An earlier leaseholder may have.
             is_promised: ignored.is_none(),
+            staging: None,
+            is_at_rest: false,
             is_ending: false,
             has_ended: false,
             is_lost: false,
@@ -259,9 +267,11 @@ impl Prepared {
     }
 
     /// It may commit without being asked again; false: it is over.
-    fn promise(&self) -> bool {
+    fn promise(&self, staging: Option<TxnRecord>) -> bool {
         let mut state = self.state.lock();
-        state.is_promised |= !state.is_ending;
+        if !state.is_ending {
+            (state.is_promised, state.staging) = (true, staging);
+        }
         !state.is_ending
     }
 
@@ -270,15 +280,23 @@ impl Prepared {
         self.changed.notify_waiters();
     }
 
-    /// What is held, as soon as nobody works with it.
-    async fn take_held(&self) -> Held {
+    /// Completes when there is something to say of its state.
+    async fn when<T>(&self, mut look: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(held) = self.state.lock().held.take() {
-                return held;
+            if let Some(found) = look(&mut self.state.lock()) {
+                return found;
             }
             changed.await;
         }
+    }
+
+    /// What is held, as soon as nobody works with it; nobody else will.
+    async fn take_held(&self) -> Held {
+        let held = self.when(|state| state.held.take()).await;
+        self.state.lock().is_at_rest = true;
+        self.changed.notify_waiters();
+        held
     }
 
     /// It is decided now; `None`: it is over, or has not settled.
@@ -300,16 +318,7 @@ impl Prepared {
 
     /// Completes when it has ended; false: nobody knows how.
     async fn has_ended(&self) -> bool {
-        loop {
-            let changed = self.changed.notified();
-            {
-                let state = self.state.lock();
-                if state.has_ended {
-                    return !state.is_lost;
-                }
-            }
-            changed.await;
-        }
+        self.when(|state| state.has_ended.then_some(!state.is_lost)).await
     }
 }
 
@@ -367,7 +376,7 @@ impl Leaseholder {
         prepared: Option<&Arc<Prepared>>,
         request: Settlement<'_>,
     ) -> Result<(), TxnError> {
-        let Settlement { isolation, read_ts, commit_ts, locks, reads, lays, patience } = request;
+        let Settlement { isolation, read_ts, commit_ts, locks, reads, lays, staging, patience } = request;
         self.lease()?;
         // Before anything is waited for: others may wait for it.
         let what = prepared.map(|prepared| &prepared.what);
@@ -386,10 +395,24 @@ impl Leaseholder {
             self.keep_locked(holder, prepared.ignored.as_deref().unwrap_or_default(), commit_ts);
         }
         if lays {
-            if !prepared.promise() {
+            let record = staging.map(|Staging { keys, elsewhere }| {
+                let spans = elsewhere.into_iter().map(|Span { start, end }| RecordSpan { start, end });
+                let own = writes.first().zip(writes.last());
+                let own = own.map(|(first, last)| RecordSpan {
+                    start: first.key.clone(),
+                    end: behind(&last.key).into(),
+                });
+                TxnRecord::staging(
+                    &prepared.identity,
+                    commit_ts,
+                    own.into_iter().chain(spans).collect(),
+                    keys,
+                )
+            });
+            if !prepared.promise(record.clone()) {
                 return Err(changed_leaseholder());
             }
-            self.lay(prepared, commit_ts, patience.cancel).await?;
+            self.lay(prepared, commit_ts, record, patience.cancel).await?;
         }
         prepared.state.lock().is_settled = true;
         Ok(())
@@ -400,12 +423,12 @@ impl Leaseholder {
         self: &Arc<Leaseholder>,
         prepared: &Arc<Prepared>,
         commit_ts: Timestamp,
+        staging: Option<TxnRecord>,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
         let What::Latched(_, writes) = &prepared.what else { return Ok(()) };
         let lease = self.lease()?;
-        let effects = self.evaluate(writes.clone(), &prepared.identity, commit_ts);
-        let commands = intents(&prepared.identity, effects.writes);
+        let Effects { writes, .. } = self.evaluate(writes.clone(), &prepared.identity, commit_ts);
         let Some(mut held) = prepared.state.lock().held.take() else { return Err(changed_leaseholder()) };
         if let Held::Latches(latch, _) = &mut held {
             latch.will_write();
@@ -413,13 +436,7 @@ impl Leaseholder {
         let (sender, laid) = oneshot::channel();
         let (store, prepared) = (Arc::clone(&self.store), Arc::clone(prepared));
         let task = async move {
-            let mut outcome = Ok(());
-            for intents in commands {
-                outcome = propose_apart(&store, lease, intents).await;
-                if outcome.is_err() {
-                    break;
-                }
-            }
+            let outcome = lay_commit(&store, lease, &prepared.identity, writes, staging.as_ref()).await;
             prepared.hold(held);
             // Nobody may wait any more.
             let _ = sender.send(outcome);
@@ -431,7 +448,7 @@ impl Leaseholder {
             Some(Ok(Err(error @ ProposeError::TooLarge { .. }))) => {
                 Err(TxnError::TooLarge(error.to_string()))
             }
-            // Whatever there is of them means nothing without the record.
+            // What there is of them means nothing by itself: the anchor tells.
             Some(Ok(Err(error))) => {
                 Err(self.lease().err().unwrap_or_else(|| TxnError::Unavailable(error.to_string())))
             }
@@ -482,7 +499,15 @@ impl Leaseholder {
         self.forget(prepared, false);
     }
 
-    /// The same of one that has committed; returns once its locks may go.
+    /// The same of whatever is prepared of a transaction, as its gateway has given up; returns when no more of it comes into the log.
+    pub(super) async fn stop_laying(self: &Arc<Leaseholder>, txn_id: &TxnId) -> Result<(), TxnError> {
+        let Some(prepared) = self.prepared.find(txn_id) else { return Ok(()) };
+        self.leave_prepared(&prepared, Timestamp::ZERO);
+        let is_at_rest = prepared.when(|state| (state.is_at_rest || state.has_ended).then_some(()));
+        self.unless_over(&CancelToken::default(), is_at_rest).await
+    }
+
+    /// [`Leaseholder::leave_prepared`] of one that has committed; returns once its locks may go.
     pub async fn conclude_prepared(self: &Arc<Leaseholder>, prepared: &Arc<Prepared>, committed: Timestamp) {
         self.leave_prepared(prepared, committed);
         if prepared.is_watched {
@@ -502,12 +527,14 @@ impl Leaseholder {
         prepared.ends(is_lost);
     }
 
-    /// Takes notice of intents that an earlier leaseholder has left, whose anchor is elsewhere. Before anything is served.
+    /// Takes notice of intents that an earlier leaseholder has left, whose anchor is elsewhere or has a `staging` record. Before anything is
+    /// served.
     pub(super) fn recall(
         self: &Arc<Leaseholder>,
         identity: TxnIdentity,
         keys: Vec<Bytes>,
         write_ts: Timestamp,
+        staging: Option<TxnRecord>,
     ) {
         // Whoever has heard that it has committed has to see it in what is drawn here.
         self.store.hlc().observe(write_ts);
@@ -522,7 +549,9 @@ impl Leaseholder {
         latch.set().raise(write_ts);
         latch.will_write();
         let what = What::Latched(Arc::clone(latch.set()), Vec::new());
-        self.ask_for(Prepared::new((identity, 0), (what, Held::Latches(latch, Vec::new())), None));
+        let prepared = Prepared::new((identity, 0), (what, Held::Latches(latch, Vec::new())), None);
+        prepared.promise(staging);
+        self.ask_for(prepared);
     }
 
     /// The same of so many that they are not latched one by one: who reads among them waits for the anchor's word.
@@ -546,12 +575,13 @@ impl Leaseholder {
         {
             return Err(self.outcome_unknown());
         }
-        let mut stored = Vec::new();
-        let key = local_keys::txn_record(&identity.anchor, &identity.txn_id);
-        if self.engine().get(Cf::Local, &key, &mut stored)? {
-            let record = TxnRecord::read(&stored)?;
-            if record.status() == RecordStatus::Committed {
-                return Ok(Ended { commit_ts: record.commit_ts, ignored: record.ignored_seqs });
+        if let Some(record) = self.record_of(identity)? {
+            match record.status() {
+                RecordStatus::Committed => {
+                    return Ok(Ended { commit_ts: record.commit_ts, ignored: record.ignored_seqs });
+                }
+                RecordStatus::Staging => return Err(self.outcome_unknown()),
+                RecordStatus::Pending | RecordStatus::Unspecified => {}
             }
         }
         self.confirm_newest(&never).await?;
@@ -684,12 +714,20 @@ async fn decide(
     }
 }
 
-/// Ends what a transaction has here, as `ended` says; `None`: the anchor is asked.
+/// Ends what a transaction has here, as `ended` says; `None`: the anchor is asked, or judges if it is here.
 async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended: Option<Ended>) {
     let held = prepared.take_held().await;
-    let ended = match ended {
-        Some(ended) => Some(ended),
-        None => leaseholder.ask_anchor(&prepared).await,
+    let staging = prepared.state.lock().staging.take();
+    let ended = match (ended, &staging) {
+        (ended, Some(record)) => {
+            let known = ended.map(|ended| ended.commit_ts != 0);
+            let commit_ts = leaseholder.end_staging(&prepared.identity, record, known).await;
+            // The others need not wait for what follows.
+            leaseholder.forget(&prepared, commit_ts.is_none());
+            commit_ts.map(|commit_ts| Ended { commit_ts: commit_ts.0, ignored: Vec::new() })
+        }
+        (None, None) => leaseholder.ask_anchor(&prepared).await,
+        (ended, None) => ended,
     };
     let (mut latch, taken) = match (&prepared.what, held) {
         (What::Latched(..), Held::Latches(latch, taken)) => (latch, taken),
@@ -728,7 +766,15 @@ async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended:
     }
     drop(latch);
     drop(taken);
-    leaseholder.forget(&prepared, false);
+    match staging {
+        Some(record) if commit_ts != 0 => {
+            leaseholder
+                .conclude_elsewhere(prepared.identity.clone(), Timestamp(commit_ts), record.spans)
+                .await;
+        }
+        Some(_) => {}
+        None => leaseholder.forget(&prepared, false),
+    }
 }
 
 impl Leaseholder {

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use cairn_kv::effects::Effects;
 use cairn_kv::seam::BoxFuture;
-use cairn_raft::{Certainty, Lease, ProposeError};
+use cairn_raft::{Certainty, Lease, ProposeError, Store};
 use tokio::sync::oneshot;
 
 use super::Leaseholder;
 use super::commit::TxnIdentity;
 use super::latch::LatchGuard;
-use super::ranges::{Replicated, replicate};
+use super::ranges::{Committing, Replicated, replicate};
 use crate::{CancelToken, TxnError};
 
 /// What is canceled while its outcome is on the way is waited for so much longer: mostly it is known by then, and can be
@@ -37,15 +37,7 @@ impl Leaseholder {
 
     /// Completes with `future`, or without it [`GRACE`] after it was canceled.
     pub async fn with_grace<T>(&self, cancel: &CancelToken, future: impl Future<Output = T>) -> Option<T> {
-        let runs_out = async {
-            cancel.canceled().await;
-            self.store.env().runtime.sleep(GRACE).await;
-        };
-        tokio::select! {
-            biased;
-            output = future => Some(output),
-            () = runs_out => None,
-        }
+        with_grace(&self.store, cancel, future).await
     }
 
     /// Waits for what becomes of a commit, [`Leaseholder::with_grace`]. The locks of one that is canceled may go before it is
@@ -87,12 +79,13 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<Option<UnderWay>, TxnError> {
         self.samples.note(&effects.writes);
-        self.propose_as(Some(identity), lease, effects, Some(latch), answers_first, cancel).await
+        let commit = Committing { identity, may_stage: self.stages };
+        self.propose_as(Some(commit), lease, effects, Some(latch), answers_first, cancel).await
     }
 
     async fn propose_as(
         self: &Arc<Leaseholder>,
-        commit: Option<TxnIdentity>,
+        commit: Option<Committing>,
         lease: Lease,
         effects: Effects,
         mut latch: Option<LatchGuard>,
@@ -168,6 +161,23 @@ impl Leaseholder {
                 Err(TxnError::Ambiguous(reason))
             }
         }
+    }
+}
+
+/// [`Leaseholder::with_grace`] on any node.
+pub(crate) async fn with_grace<T>(
+    store: &Store,
+    cancel: &CancelToken,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    let runs_out = async {
+        cancel.canceled().await;
+        store.env().runtime.sleep(GRACE).await;
+    };
+    tokio::select! {
+        biased;
+        output = future => Some(output),
+        () = runs_out => None,
     }
 }
 

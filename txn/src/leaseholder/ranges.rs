@@ -18,6 +18,9 @@
 //!    its answer;
 //! 3. each range moves the values of its intents to where they are read; then the record goes.
 //!
+//! Unless the keys are many, a staging record goes with the intents, and the client has its answer after the first step
+//! ([`super::staging`]).
+//!
 //! The keys stay latched at the commit timestamp until the third step is done, so nobody on this node ever meets such an
 //! intent: whoever reads or writes one of these keys waits as for any write that is under way, and keys between them are no
 //! concern of it (R21). What a crash leaves, or a lease that is over, recovery ends by the record ([`super::recovery`]). Where the commit fails
@@ -41,6 +44,7 @@ use super::admit::behind;
 use super::commit::TxnIdentity;
 use super::latch::LatchGuard;
 use super::record::{RecordSpan, TxnRecord};
+use super::staging::listed;
 
 /// Why effects that were made here are taken apart without an error.
 const OWN: &str = "its own effects are well-formed";
@@ -73,6 +77,15 @@ pub(super) struct Unresolved {
     span: (Bytes, Bytes),
     /// Other crews have intents of it, too, and need the record.
     is_elsewhere: bool,
+    /// Its record, if that does not say yet how it has ended.
+    staging: Option<TxnRecord>,
+}
+
+/// The transaction that effects are the commit of.
+pub(super) struct Committing {
+    pub(super) identity: TxnIdentity,
+    /// Its record may go out together with its intents.
+    pub(super) may_stage: bool,
 }
 
 /// Replicates and applies effects wherever their keys are. With a `commit` all or nothing of them takes effect; without one each
@@ -81,7 +94,7 @@ pub(super) async fn replicate(
     store: Arc<Store>,
     lease: Lease,
     effects: Effects,
-    commit: Option<TxnIdentity>,
+    commit: Option<Committing>,
     is_split: bool,
     certainty: Option<Certainty>,
 ) -> Replicated {
@@ -94,7 +107,7 @@ pub(super) async fn replicate(
         }
     };
     match commit {
-        Some(identity) => Box::pin(commit_over_ranges(&store, lease, identity, effects)).await,
+        Some(commit) => Box::pin(commit_over_ranges(&store, lease, commit, effects)).await,
         None => Box::pin(propose_apart(&store, lease, effects)).await.into(),
     }
 }
@@ -145,6 +158,17 @@ pub(super) async fn propose_apart(store: &Store, lease: Lease, effects: Effects)
         return Err(ProposeError::TooLarge { bytes, limit: MAX_COMMAND_BYTES });
     }
     let records = std::mem::take(&mut effects.local);
+    propose_parts(store, lease, effects).await?;
+    for record in records {
+        let effects = Effects { format: EFFECTS_FORMAT, local: vec![record], ..Effects::default() };
+        let left = propose_whole(store, lease, effects).await?;
+        assert!(left.is_none(), "one range has the key");
+    }
+    Ok(())
+}
+
+/// Proposes all ranges' parts at once. Unless the error is [`ProposeError::Ambiguous`], one of them is certainly not applied.
+async fn propose_parts(store: &Store, lease: Lease, effects: Effects) -> Result<(), ProposeError> {
     let (mut rest, mut has_applied) = (vec![effects], false);
     while !rest.is_empty() {
         let ranges = ranges_of(store)?;
@@ -176,19 +200,25 @@ pub(super) async fn propose_apart(store: &Store, lease: Lease, effects: Effects)
             None => store.env().runtime.yield_now().await,
         }
     }
-    for record in records {
-        let effects = Effects { format: EFFECTS_FORMAT, local: vec![record], ..Effects::default() };
-        let left = propose_whole(store, lease, effects).await?;
-        assert!(left.is_none(), "one range has the key");
+    Ok(())
+}
+
+/// Lays the new values of a commit as intents, and together with them its record, if that is `staging`. Errors: as of [`propose_parts`].
+pub(super) async fn lay_commit(
+    store: &Store,
+    lease: Lease,
+    identity: &TxnIdentity,
+    writes: Vec<VersionWrite>,
+    staging: Option<&TxnRecord>,
+) -> Result<(), ProposeError> {
+    for command in intents(identity, writes, staging.map(|record| record.store(identity))) {
+        propose_parts(store, lease, command).await?;
     }
     Ok(())
 }
 
-/// Commands that lay the new values of a commit as intents.
-pub(super) fn intents(
-    identity: &TxnIdentity,
-    writes: Vec<VersionWrite>,
-) -> impl Iterator<Item = Effects> + use<> {
+/// Commands that lay new values as intents; `record` goes with the first.
+fn intents(identity: &TxnIdentity, writes: Vec<VersionWrite>, record: Option<RawWrite>) -> Vec<Effects> {
     let (anchor, start_ts, txn_id) = (identity.anchor.clone(), identity.start_ts.0, identity.txn_id);
     let locks = writes.into_iter().map(|write| {
         let intent = LockValue {
@@ -205,17 +235,19 @@ pub(super) fn intents(
         RawWrite { key, value: Some(intent.encode_to_vec().into()) }
     });
     // Intents take more room than what they stand for.
-    let (mut commands, mut bytes) = (vec![Vec::new()], 0);
+    let empty = || Effects { format: EFFECTS_FORMAT, ..Effects::default() };
+    let first = Effects { local: record.into_iter().collect(), ..empty() };
+    let (mut bytes, mut commands) = (first.encoded_len(), vec![first]);
     for lock in locks {
         let len = lock.encoded_len() + LOCK_FRAME;
         if bytes + len > MAX_COMMAND_BYTES {
-            commands.push(Vec::new());
+            commands.push(empty());
             bytes = 0;
         }
         bytes += len;
-        commands.last_mut().expect("never empty").push(lock);
+        commands.last_mut().expect("never empty").locks.push(lock);
     }
-    commands.into_iter().map(|locks| Effects { format: EFFECTS_FORMAT, locks, ..Effects::default() })
+    commands
 }
 
 /// What ends the intents that a transaction has in some spans, as committed, or with zero as aborted; values of the numbers `ignored` are
@@ -239,7 +271,7 @@ pub(super) fn resolution(
 async fn commit_over_ranges(
     store: &Store,
     lease: Lease,
-    identity: TxnIdentity,
+    Committing { identity, may_stage }: Committing,
     effects: Effects,
 ) -> Replicated {
     let effects = match propose_whole(store, lease, effects).await {
@@ -253,23 +285,18 @@ async fn commit_over_ranges(
         unreachable!("what lies in several ranges has keys")
     };
     let (commit_ts, span) = (Timestamp(first.ts), (first.key.clone(), Bytes::from(behind(&last.key))));
-    let commands = intents(&identity, writes);
-    let mut unresolved = Unresolved { identity, commit_ts, span, is_elsewhere: !elsewhere.is_empty() };
-    let mut spans = vec![RecordSpan { start: unresolved.span.0.clone(), end: unresolved.span.1.clone() }];
+    let is_elsewhere = !elsewhere.is_empty();
+    let mut spans = vec![RecordSpan { start: span.0.clone(), end: span.1.clone() }];
     spans.extend(elsewhere);
-    let record = TxnRecord::committed(&unresolved.identity, commit_ts, spans, Vec::new());
-    local.push(record.store(&unresolved.identity));
-    let decision = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };
-    let mut laid = Ok(());
-    for intents in commands {
-        laid = propose_apart(store, lease, intents).await;
-        if laid.is_err() {
-            break;
-        }
-    }
-    let decided = match laid {
+    // Other crews end their intents as soon as they hear of it, which must not be before the record says so.
+    let keys = listed(writes.iter().map(|write| &write.key)).filter(|_| may_stage && !is_elsewhere);
+    let staging = keys.map(|keys| TxnRecord::staging(&identity, commit_ts, spans.clone(), keys));
+    let decided = match lay_commit(store, lease, &identity, writes, staging.as_ref()).await {
+        laid if staging.is_some() => laid,
         // Marker and record have one anchor, so this is one entry.
         Ok(()) => {
+            local.push(TxnRecord::committed(&identity, commit_ts, spans, Vec::new()).store(&identity));
+            let decision = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };
             let decided = propose_whole(store, lease, decision).await;
             decided.map(|left| assert!(left.is_none(), "one anchor"))
         }
@@ -278,13 +305,14 @@ async fn commit_over_ranges(
         Err(error) => Err(error),
     };
     if matches!(decided, Err(ProposeError::Ambiguous(_))) {
-        // The store takes no commands any more.
+        // The store takes no commands any more, or none under this lease.
         return decided.into();
     }
-    if decided.is_err() {
-        unresolved.commit_ts = Timestamp::ZERO;
+    let commit_ts = if decided.is_ok() { commit_ts } else { Timestamp::ZERO };
+    Replicated {
+        outcome: decided,
+        left: Some(Unresolved { identity, commit_ts, span, is_elsewhere, staging }),
     }
-    Replicated { outcome: decided, left: Some(unresolved) }
 }
 
 impl Leaseholder {
@@ -292,6 +320,11 @@ impl Leaseholder {
     /// and removes its record.
     pub(super) async fn finish(self: Arc<Leaseholder>, unresolved: Unresolved, latch: Option<LatchGuard>) {
         let is_committed = !unresolved.commit_ts.is_zero();
+        if let Some(record) = &unresolved.staging
+            && self.end_staging(&unresolved.identity, record, Some(is_committed)).await.is_none()
+        {
+            return latch.into_iter().for_each(LatchGuard::poison);
+        }
         let (txn_id, (first, behind_last)) = (&unresolved.identity.txn_id, &unresolved.span);
         let spans = self.own_parts(first, behind_last);
         let mut end = resolution(txn_id, &spans, (unresolved.commit_ts, &[]));

@@ -2,17 +2,22 @@
 //!
 //! Pending (with the first intents) → committed (with the spans of the intents) → resolved and
 //! removed. A transaction that aborts resolves its intents and removes the record; after a crash,
-//! pending means aborted.
+//! pending means aborted. A small commit over ranges begins with a staging record instead ([`super::staging`]).
 
 use bytes::Bytes;
 use cairn_kv::effects::RawWrite;
+use cairn_kv::engine::Cf;
 use cairn_kv::{Error, Timestamp, local_keys};
 use prost::Message;
 
+use super::Leaseholder;
 use super::commit::TxnIdentity;
 
-/// Newest record format that this binary reads.
-pub const RECORD_FORMAT: u32 = 1;
+/// The format of records that are pending or committed.
+const RECORD_FORMAT: u32 = 1;
+
+/// That of staging ones, which earlier binaries must not take for aborted; the newest that this one reads.
+const STAGING_FORMAT: u32 = 2;
 
 /// How far a transaction has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ::prost::Enumeration)]
@@ -24,6 +29,8 @@ pub enum RecordStatus {
     Pending = 1,
     /// Committed; its intents are as good as versions.
     Committed = 2,
+    /// Committed if there is an intent at each of its keys.
+    Staging = 3,
 }
 
 /// A span of keys with intents.
@@ -40,7 +47,7 @@ pub struct RecordSpan {
 /// A transaction record.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TxnRecord {
-    /// [`RECORD_FORMAT`] of the writer.
+    /// Says which binaries can read it.
     #[prost(uint32, tag = "1")]
     pub format: u32,
     /// Status.
@@ -49,15 +56,18 @@ pub struct TxnRecord {
     /// First read timestamp.
     #[prost(uint64, tag = "3")]
     pub start_ts: u64,
-    /// Commit timestamp, when committed.
+    /// Commit timestamp, when staging or committed.
     #[prost(uint64, tag = "4")]
     pub commit_ts: u64,
-    /// Where its intents are, when committed.
+    /// Where its intents are, when staging or committed.
     #[prost(message, repeated, tag = "5")]
     pub spans: Vec<RecordSpan>,
     /// Rolled-back sequence numbers, as pairs first, last.
     #[prost(uint32, repeated, tag = "6")]
     pub ignored_seqs: Vec<u32>,
+    /// All keys that it writes, when staging.
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub keys: Vec<Bytes>,
 }
 
 impl TxnRecord {
@@ -85,7 +95,19 @@ impl TxnRecord {
             commit_ts: commit_ts.0,
             spans,
             ignored_seqs,
+            keys: Vec::new(),
         }
+    }
+
+    /// The record of a transaction that has committed once each of `keys`, which lie in `spans`, has its intent.
+    pub fn staging(
+        identity: &TxnIdentity,
+        commit_ts: Timestamp,
+        spans: Vec<RecordSpan>,
+        keys: Vec<Bytes>,
+    ) -> TxnRecord {
+        let committed = TxnRecord::committed(identity, commit_ts, spans, Vec::new());
+        TxnRecord { format: STAGING_FORMAT, status: RecordStatus::Staging.into(), keys, ..committed }
     }
 
     /// Takes a transaction's record out of what is to be stored, if it is there.
@@ -111,11 +133,21 @@ impl TxnRecord {
         let record = TxnRecord::decode(value)
             .map_err(|error| Error::Corruption(format!("local: bad transaction record: {error}")))?;
         match (record.format, record.status()) {
-            (0, _) | (RECORD_FORMAT, RecordStatus::Unspecified) => {
+            (found, _) if found > STAGING_FORMAT => {
+                Err(Error::NewerFormat { found, supported: STAGING_FORMAT })
+            }
+            (0, _) | (_, RecordStatus::Unspecified) => {
                 Err(Error::Corruption("local: bad transaction record".into()))
             }
-            (RECORD_FORMAT, _) => Ok(record),
-            (found, _) => Err(Error::NewerFormat { found, supported: RECORD_FORMAT }),
+            _ => Ok(record),
         }
+    }
+}
+
+impl Leaseholder {
+    /// The record of a transaction whose anchor is here, if it has one.
+    pub(super) fn record_of(&self, identity: &TxnIdentity) -> Result<Option<TxnRecord>, Error> {
+        let (key, mut stored) = (local_keys::txn_record(&identity.anchor, &identity.txn_id), Vec::new());
+        self.engine().get(Cf::Local, &key, &mut stored)?.then(|| TxnRecord::read(&stored)).transpose()
     }
 }

@@ -12,7 +12,8 @@
 //! ([`super::resume`]). Their intents stay.
 //!
 //! Where there are several crews, each looks after its own keys. Of a transaction whose anchor another one has the intents are latched, and
-//! that one is asked; of one whose anchor is here others may have intents, and need the record ([`super::prepared`]).
+//! that one is asked; of one whose anchor is here others may have intents, and need the record ([`super::prepared`]). Those of one whose record is staging are
+//! latched, too, until it is judged ([`super::staging`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,8 +48,8 @@ pub struct Unfinished {
     unsampled: (usize, usize),
     /// First and last key of its blocks.
     blocks: Vec<(Bytes, Bytes)>,
-    /// Where its anchor is another crew's: its keys, unless there are many, and the highest timestamp that it has written them at.
-    elsewhere: Option<(Vec<Bytes>, Timestamp)>,
+    /// Where no record here says how it has ended: its keys, unless there are many, and the highest timestamp that it has written them at.
+    in_doubt: Option<(Vec<Bytes>, Timestamp)>,
 }
 
 impl Unfinished {
@@ -70,25 +71,33 @@ pub async fn recover(
         let record = records.get(&(anchor.clone(), *txn_id));
         record.filter(|record| record.status() == RecordStatus::Committed)
     };
-    let (mut all, mut going_on) = (Vec::new(), BTreeMap::new());
-    for (txn_id, mut unfinished) in find_unfinished(leaseholder)? {
+    let staging = records.iter().filter(|(_, record)| record.status() == RecordStatus::Staging);
+    let staging: BTreeMap<TxnId, &TxnRecord> =
+        staging.map(|((_, txn_id), record)| (*txn_id, record)).collect();
+    let (mut all, mut going_on, mut taken_up) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+    for (txn_id, mut unfinished) in find_unfinished(leaseholder, &staging)? {
         if awaited.contains(&txn_id) && committed(&unfinished).is_none() {
             going_on.insert(txn_id, unfinished);
-        } else if let Some((keys, write_ts)) = unfinished.elsewhere.take() {
+        } else if let Some((keys, write_ts)) = unfinished.in_doubt.take() {
+            taken_up.insert(txn_id);
             if unfinished.is_large() {
                 let Unfinished { identity, spans, samples, blocks, .. } = unfinished;
                 let (who, spans) = (nobody(leaseholder), (&spans[..], samples));
                 let holder = leaseholder.holders.doubt(identity, who, spans, blocks, write_ts);
                 leaseholder.recall_many(holder);
             } else {
-                leaseholder.recall(unfinished.identity, keys, write_ts);
+                leaseholder.recall(
+                    unfinished.identity,
+                    keys,
+                    write_ts,
+                    staging.get(&txn_id).copied().cloned(),
+                );
             }
         } else {
             all.push(unfinished);
         }
     }
     all.sort_by_key(|unfinished| committed(unfinished).map_or(0, |record| record.commit_ts));
-    let mut taken_up = BTreeSet::new();
     for unfinished in all {
         let committed = committed(&unfinished);
         let commit_ts = committed.map_or(Timestamp::ZERO, |record| Timestamp(record.commit_ts));
@@ -106,7 +115,7 @@ pub async fn recover(
         let last = others_need.is_none().then(|| TxnRecord::remove(&unfinished.identity));
         leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), last, None).await?;
     }
-    // Records whose intents are gone: the stop came between.
+    // Records whose intents are gone: the stop came between. Or, of staging ones, those have never come.
     let left = read_records(leaseholder)?.into_iter().filter(|((_, txn_id), record)| {
         let goes_on = awaited.contains(txn_id) && record.status() == RecordStatus::Pending;
         !taken_up.contains(txn_id) && !goes_on
@@ -176,7 +185,10 @@ fn read_records(leaseholder: &Leaseholder) -> Result<BTreeMap<(Bytes, TxnId), Tx
     Ok(records)
 }
 
-fn find_unfinished(leaseholder: &Leaseholder) -> Result<BTreeMap<TxnId, Unfinished>, TxnError> {
+fn find_unfinished(
+    leaseholder: &Leaseholder,
+    staging: &BTreeMap<TxnId, &TxnRecord>,
+) -> Result<BTreeMap<TxnId, Unfinished>, TxnError> {
     let mut found: BTreeMap<TxnId, Unfinished> = BTreeMap::new();
     let mut iter = leaseholder.engine().iter(Cf::Lock, b"", b"")?;
     iter.seek_to_first();
@@ -190,11 +202,11 @@ fn find_unfinished(leaseholder: &Leaseholder) -> Result<BTreeMap<TxnId, Unfinish
             std::collections::btree_map::Entry::Occupied(occupied) => occupied.into_mut(),
             std::collections::btree_map::Entry::Vacant(vacant) => {
                 let value = mvcc::decode_lock_value(key, Bytes::copy_from_slice(iter.value()))?;
-                let elsewhere = (!leaseholder.has_key(&value.anchor)).then(Default::default);
+                let is_in_doubt = !leaseholder.has_key(&value.anchor) || staging.contains_key(&txn_id);
                 let identity =
                     TxnIdentity { txn_id, anchor: value.anchor, start_ts: Timestamp(value.start_ts) };
                 vacant.insert(Unfinished {
-                    elsewhere,
+                    in_doubt: is_in_doubt.then(Default::default),
                     identity,
                     spans: Vec::new(),
                     in_span: RESOLVE_KEYS,
@@ -204,7 +216,7 @@ fn find_unfinished(leaseholder: &Leaseholder) -> Result<BTreeMap<TxnId, Unfinish
                 })
             }
         };
-        if let Some((keys, write_ts)) = &mut unfinished.elsewhere {
+        if let Some((keys, write_ts)) = &mut unfinished.in_doubt {
             let value = mvcc::decode_lock_value(key, Bytes::copy_from_slice(iter.value()))?;
             *write_ts = Timestamp(value.write_ts).max(*write_ts);
             if unfinished.spans.len() <= 1 {

@@ -179,12 +179,15 @@ impl Leaseholder {
                 return Ok(self.not_leaseholder(false));
             }
             Body::FindCommit(find) => {
+                // Who asks does not go on with it.
+                self.stop_laying(&TxnIdentity::try_from(&find.identity)?.txn_id).await?;
                 let found = self.find_commit(&find.identity).await?;
                 return self.confirm_newest(&never).await.map(|()| found);
             }
             Body::AskOutcome(identity) => {
                 return self.outcome_of(&TxnIdentity::try_from(&identity)?).await.map(Outcome::Ended);
             }
+            Body::AskIntents(asked) => return self.answer_for_intents(&asked).await.map(Outcome::AreThere),
             Body::Conclude(word) => return self.take_conclusion(&word).await.map(|()| DONE),
             Body::Split(split) => return self.split(&split.key).await.map(|()| DONE),
             Body::SplitApart(split) => return self.split_apart(&split.key).await.map(|()| DONE),
@@ -746,6 +749,7 @@ impl Leaseholder {
             locks: locks.iter(),
             reads: &mut *reads,
             lays: settle.lays,
+            staging: settle.staging,
             patience: step.patience,
         };
         let settled = self.settle(prepared.as_ref(), request).await;

@@ -50,7 +50,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51, 60"
     )]
     pub body: Option<Body>,
 }
@@ -204,6 +204,9 @@ pub enum Body {
     /// What a transaction that has committed elsewhere has here is to take effect.
     #[prost(message, tag = "43")]
     Conclude(Conclude),
+    /// Whether a staging transaction has its intents here; if not, it never will have.
+    #[prost(message, tag = "60")]
+    AskIntents(AskIntents),
 }
 
 /// See [`Body::Prepare`] and [`crate::leaseholder::prepared`].
@@ -252,6 +255,31 @@ pub struct Settle {
     /// What was prepared here is laid as intents.
     #[prost(bool, tag = "5")]
     pub lays: bool,
+    /// The anchor is here, and a staging record goes with them.
+    #[prost(message, optional, tag = "6")]
+    pub staging: Option<Staging>,
+}
+
+/// What a staging record says beside what the anchor's leaseholder knows ([`crate::leaseholder::staging`]).
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Staging {
+    /// All keys that the transaction writes, wherever they are.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub keys: Vec<Bytes>,
+    /// Where other leaseholders have some of them.
+    #[prost(message, repeated, tag = "2")]
+    pub elsewhere: Vec<Span>,
+}
+
+/// See [`Body::AskIntents`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AskIntents {
+    /// The transaction.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub txn_id: Bytes,
+    /// All of them are the leaseholder's.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub keys: Vec<Bytes>,
 }
 
 /// See [`Body::Decide`].
@@ -743,7 +771,7 @@ pub struct Answer {
     /// How it went.
     #[prost(
         oneof = "Outcome",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60"
     )]
     pub outcome: Option<Outcome>,
 }
@@ -808,6 +836,9 @@ pub enum Outcome {
     /// What the layer above says to a question.
     #[prost(bytes = "bytes", tag = "40")]
     Answered(Bytes),
+    /// Whether all intents are there that were asked for.
+    #[prost(bool, tag = "60")]
+    AreThere(bool),
 }
 
 /// Nothing to tell.

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use cairn_kv::sim::Link;
 use cairn_txn::{Db, DbConfig, Faults, Isolation, LockStrength, TxnError, TxnOptions};
 
 use super::bytes;
-use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, is_retried};
+use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id, is_retried};
 
 /// A key of each crew.
 const KEYS: [&str; 3] = ["a", "m", "t"];
@@ -127,6 +128,102 @@ fn a_commit_over_crews_is_whole_whoever_dies() {
     for seed in 0..90 {
         killed(seed);
     }
+}
+
+/// Commits a value at some keys, and nothing else.
+async fn put_blindly(db: Arc<Db>, keys: &[&'static str]) -> Result<(), TxnError> {
+    let mut txn = db.begin(TxnOptions::default());
+    for key in keys {
+        txn.put(bytes(key), bytes("new")).await?;
+    }
+    txn.commit().await.map(|_| ())
+}
+
+fn delayed(ms: u64) -> Link {
+    Link { delay_nanos: (ms * 1_000_000, ms * 1_000_000), ..Link::default() }
+}
+
+/// Round trips between nodes that a commit of all three keys takes, at the node that leads the first.
+fn round_trips(parallel_commit: bool, is_apart: bool) -> u64 {
+    const ONE_WAY_MS: u64 = 20;
+    let cluster = Cluster::new(1, DbConfig { parallel_commit, ..DbConfig::default() });
+    cluster.run(async {
+        if is_apart {
+            lead_apart(&cluster).await;
+        } else {
+            let first = cluster.up().await;
+            for key in &KEYS[1..] {
+                let db = cluster.db(first).expect("it runs");
+                cluster
+                    .on(first, async move { db.split(&bytes(key)).await })
+                    .await
+                    .expect("it runs")
+                    .expect("split");
+            }
+        }
+        for (from, to) in
+            (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to))).filter(|(from, to)| from != to)
+        {
+            cluster.network.set_link(id(from), id(to), delayed(ONE_WAY_MS));
+        }
+        let gateway = cluster.server_of(b"a", 0).await;
+        let mut took = Vec::new();
+        for _ in 0..5 {
+            cluster.sleep_ms(500).await;
+            let (db, begun) = (cluster.db(gateway).expect("it runs"), cluster.now_ms());
+            cluster
+                .on(gateway, put_blindly(db, &KEYS))
+                .await
+                .expect("it runs")
+                .expect("nobody is in its way");
+            took.push(cluster.now_ms() - begun);
+        }
+        took.sort_unstable();
+        took[2] / (2 * ONE_WAY_MS)
+    })
+}
+
+#[test]
+fn a_parallel_commit_saves_a_round_trip() {
+    // Intents and record.
+    assert_eq!((round_trips(false, false), round_trips(true, false)), (2, 1));
+    // Before them the other leaseholders prepare, and are told to settle.
+    assert_eq!((round_trips(false, true), round_trips(true, true)), (4, 3));
+}
+
+/// The gateway's words are slow to reach one leaseholder, and some time into a commit the anchor gets another one. Whether what the
+/// client is told is what has become of the keys.
+fn is_told_the_truth(moves_after_ms: u64, faults: Faults) -> bool {
+    let cluster = Cluster::new(moves_after_ms, DbConfig { faults, ..DbConfig::default() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, far) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
+        cluster.network.set_link(id(gateway), id(far), delayed(200));
+        let db = cluster.db(gateway).expect("it runs");
+        let moves = async {
+            cluster.sleep_ms(moves_after_ms).await;
+            cluster.cede_key(b"m", far).await;
+        };
+        let (outcome, ()) = futures_util::join!(cluster.on(gateway, put_blindly(db, &KEYS[1..])), moves);
+        let outcome = outcome.expect("it runs");
+        assert!(outcome.is_ok() || is_retried(&outcome), "after {moves_after_ms} ms: {outcome:?}");
+        cluster.network.heal();
+        let found = get_all_again(&cluster.db(gateway).expect("it runs")).await;
+        found[1..].iter().all(|value| value.is_some() == outcome.is_ok())
+    })
+}
+
+#[test]
+fn a_staging_transaction_is_judged_as_its_client_was_told() {
+    let mut times = (0..500).step_by(25);
+    assert_eq!(times.clone().find(|ms| !is_told_the_truth(*ms, Faults::default())), None);
+    let faults = Faults { late_intents: true, ..Faults::default() };
+    assert!(
+        times.clone().any(|ms| !is_told_the_truth(ms, faults)),
+        "intents that come late were not noticed"
+    );
+    let faults = Faults { commit_unasked: true, ..Faults::default() };
+    assert!(times.any(|ms| !is_told_the_truth(ms, faults)), "a verdict without a look was not noticed");
 }
 
 /// Whether somebody misses what was acknowledged before he began, by a leaseholder whose clock is ahead of where he reads first.
