@@ -39,6 +39,9 @@ impl Core {
     fn take_message(&mut self, (terms, now): (&Terms, Now), early: Early) -> Result<()> {
         let Early { from, incarnation, sent, .. } = &early;
         let (from, range) = (*from, sent.range);
+        if self.is_ending(range) {
+            return Ok(());
+        }
         if sent.asks != 0 || sent.removed != 0 {
             self.receive_membership(from, sent);
             return Ok(());

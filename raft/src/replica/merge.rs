@@ -22,7 +22,9 @@
 //! **A store whose log of the left range does not go back far enough** gets a snapshot of the whole. What it has of ranges that were taken in is
 //! removed right before it goes over to that ([`RangeDescriptor::succeeds`]). Where the whole was split at the same key again, that snapshot
 //! ends there, and the store still has a range that nobody else knows. Whoever gets a message of its replica answers which range has taken it in: if that
-//! one is past the merge here, too, the replica goes ([`Core::hears_of_merge`]).
+//! one is past the merge here, too, the replica goes ([`Core::hears_of_merge`]). Until then it must not pass for the range that has its keys, so it must have no
+//! lease there: what it had goes with that snapshot ([`Core::doubt_next`]), and there is no quorum for another. For a quorum has the second split, and
+//! knows with it that the merge is committed; and a replica says nothing any more from then on, however long the merge waits ([`Core::is_ending`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,11 +36,12 @@ use cairn_kv::hlc::Hlc;
 use cairn_kv::seam::NodeId;
 use cairn_kv::{Error, Result, Timestamp, local_keys};
 use prost::Message as _;
+use raft::StateRole;
 
 use super::{ApplyStats, Outcome, Replica, superseded};
 use crate::RangeId;
 use crate::command::{
-    Body, Boundary, Merge, Payload, RangeDescriptor, RangeState, ReplicaRole, encode_merge,
+    Body, Boundary, Merge, Payload, RangeDescriptor, RangeState, ReplicaRole, encode_merge, is_merge,
 };
 use crate::driver::Core;
 use crate::entries::RangeLog;
@@ -136,6 +139,14 @@ impl Replica {
             unreachable!("a merge is waited for")
         };
         Ok(Some(merge).filter(|merge| self.admits(lease_sequence, lease_index) && self.is_left_of(merge)))
+    }
+
+    /// Whether a merge that waits, or one behind it, names a range as the one to take in.
+    fn holds_merge_of(&self, range: RangeId) -> bool {
+        let payloads = self.held.iter().filter_map(|entry| self.raw.store().payload(entry.index));
+        payloads.filter(|(payload, _)| is_merge(payload)).any(|(payload, _)| {
+            matches!(Payload::decode(payload), Ok(Payload { body: Body::Merge(merge), .. }) if merge.right.range == range)
+        })
     }
 
     /// Whether the range is as it was when the merge was proposed, and has a replica here that stays.
@@ -359,6 +370,23 @@ impl Core {
                 self.begin_ranges(inner, made)?;
                 Ok(true)
             }
+        }
+    }
+
+    /// Whether a merge is committed, and waits here, that may end a range. That one has all that it needs, and must stay as it is.
+    pub(crate) fn is_ending(&self, range: RangeId) -> bool {
+        self.to_merge.iter().filter_map(|left| self.replicas.get(left)).any(|left| left.holds_merge_of(range))
+    }
+
+    /// A snapshot of a range is in place, which may have taken in the one behind it meanwhile, and been split there again: that one has to be
+    /// elected anew to be led here.
+    pub(crate) fn doubt_next(&mut self, inner: &Inner, end: &[u8]) {
+        let ranges = inner.ranges();
+        let next = ranges.find(end).filter(|next| next.start == end && !next.is_captain());
+        let Some(range) = next.map(|next| next.range) else { return };
+        if let Some(next) = self.touch(range).filter(|next| next.raw.raft.state != StateRole::Follower) {
+            next.steps_down(&inner.cluster.terms.read());
+            self.leadership_changed(inner, range);
         }
     }
 

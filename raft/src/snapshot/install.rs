@@ -147,6 +147,7 @@ impl Core {
         self.replicas.insert(range, replica);
         self.wake(range);
         self.leadership_changed(inner, range);
+        self.doubt_next(inner, &descriptor.end);
         if has_shrunk {
             clear_gaps(inner)?;
         }
