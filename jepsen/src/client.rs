@@ -283,6 +283,10 @@ impl fmt::Display for Failure {
 
 /// A connection.
 pub trait Client: Send {
+    /// Tells its node from the others of a cluster.
+    fn gateway(&self) -> u64 {
+        0
+    }
     /// Creates the tables and their indexes.
     fn create_tables(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
     /// Begins a transaction; without one each statement commits itself.

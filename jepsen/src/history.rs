@@ -33,12 +33,24 @@ pub struct Course {
     pub answered: Option<u64>,
     /// What became of it.
     pub outcome: Outcome,
+    /// The node that its client talked to.
+    pub gateway: u64,
+}
+
+/// Of which transactions one that was answered before another began has to come first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RealTime {
+    /// Of all: there is one leaseholder.
+    #[default]
+    Everywhere,
+    /// Of those that share a key or a gateway: all that several leaseholders promise.
+    WhereShared,
 }
 
 impl Course {
     /// Of one that begins.
-    pub fn begun(invoked: u64) -> Course {
-        Course { invoked, answered: None, outcome: Outcome::Unknown }
+    pub fn begun(invoked: u64, gateway: u64) -> Course {
+        Course { invoked, answered: None, outcome: Outcome::Unknown, gateway }
     }
 
     /// It was answered. Neither a conflict nor a violated key leaves anything of it.
@@ -112,6 +124,8 @@ pub struct Searches {
 /// All histories of one run.
 #[derive(Default)]
 pub struct Histories {
+    /// What they have to keep of it.
+    pub real_time: RealTime,
     /// Register workload.
     pub operations: Vec<Operation>,
     /// Random transactions.

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::serial;
-use crate::history::{Course, Outcome};
+use crate::history::{Course, Outcome, RealTime};
 
 /// A transaction.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub struct Transaction {
 }
 
 /// Checks a history that began with empty lists.
-pub fn check(transactions: &[Transaction]) -> Result<(), String> {
+pub fn check(transactions: &[Transaction], real_time: RealTime) -> Result<(), String> {
     let mut longest: BTreeMap<i64, &[i64]> = BTreeMap::new();
     let reads = || transactions.iter().flat_map(|t| &t.reads);
     for (key, list) in reads() {
@@ -66,7 +66,7 @@ pub fn check(transactions: &[Transaction]) -> Result<(), String> {
         let reads = transaction.reads.iter().map(|(key, list)| (*key, list.last().copied().unwrap_or(0)));
         Ok(serial::Transaction { course: transaction.course.clone(), reads: reads.collect(), writes })
     });
-    serial::check(&versions.collect::<Result<Vec<_>, String>>()?)
+    serial::check(&versions.collect::<Result<Vec<_>, String>>()?, real_time)
 }
 
 #[cfg(test)]
@@ -75,10 +75,14 @@ mod tests {
 
     fn txn(at: (u64, u64), reads: &[(i64, &[i64])], appends: &[(i64, i64)]) -> Transaction {
         Transaction {
-            course: Course { invoked: at.0, answered: Some(at.1), outcome: Outcome::Committed },
+            course: Course { invoked: at.0, answered: Some(at.1), outcome: Outcome::Committed, gateway: at.0 },
             reads: reads.iter().map(|(key, list)| (*key, list.to_vec())).collect(),
             appends: appends.to_vec(),
         }
+    }
+
+    fn check(history: &[Transaction]) -> Result<(), String> {
+        super::check(history, RealTime::WhereShared)
     }
 
     #[test]

@@ -4,12 +4,12 @@
 //! Every write installs a unique value and names the value it replaced, which its transaction read.
 //! So the order of each key's versions is known, and so are the dependencies: who wrote what
 //! another read (wr), replaced (ww), or replaced after another had read it (rw). Real time adds:
-//! what was answered before another began comes first. A cycle means that no order explains the
+//! what was answered before another began comes first, as far as that is promised ([`RealTime`]). A cycle means that no order explains the
 //! history; a value replaced twice is a lost update.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Course, Outcome};
+use crate::history::{Course, Outcome, RealTime};
 
 /// A transaction.
 #[derive(Clone, Debug)]
@@ -22,8 +22,26 @@ pub struct Transaction {
     pub writes: Vec<(i64, i64, i64)>,
 }
 
+/// What transactions have in common that real time orders.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Shared {
+    Database,
+    Gateway(u64),
+    Key(i64),
+}
+
+impl Transaction {
+    fn shares(&self, real_time: RealTime) -> BTreeSet<Shared> {
+        if real_time == RealTime::Everywhere {
+            return BTreeSet::from([Shared::Database]);
+        }
+        let keys = self.reads.iter().map(|read| read.0).chain(self.writes.iter().map(|write| write.0));
+        keys.map(Shared::Key).chain([Shared::Gateway(self.course.gateway)]).collect()
+    }
+}
+
 /// Checks a history that began with every key absent.
-pub fn check(transactions: &[Transaction]) -> Result<(), String> {
+pub fn check(transactions: &[Transaction], real_time: RealTime) -> Result<(), String> {
     let mut writers: BTreeMap<(i64, i64), usize> = BTreeMap::new();
     for (index, transaction) in transactions.iter().enumerate() {
         for (key, _, value) in &transaction.writes {
@@ -56,7 +74,15 @@ pub fn check(transactions: &[Transaction]) -> Result<(), String> {
             }
         }
     }
-    graph.real_time(transactions, &took_place);
+    let mut ordered: BTreeMap<Shared, Vec<usize>> = BTreeMap::new();
+    for (index, transaction) in transactions.iter().enumerate().filter(|(i, _)| took_place[*i]) {
+        for shared in transaction.shares(real_time) {
+            ordered.entry(shared).or_default().push(index);
+        }
+    }
+    for among in ordered.values() {
+        graph.real_time(transactions, among);
+    }
     match graph.cycle() {
         None => Ok(()),
         Some(cycle) => {
@@ -121,10 +147,11 @@ impl Graph {
         }
     }
 
-    /// Edges of real time, through a chain of one node for each answer: linear in the history.
-    fn real_time(&mut self, transactions: &[Transaction], took_place: &[bool]) {
+    /// Edges of real time `among` some transactions, through a chain of one node for each answer: linear in the history.
+    fn real_time(&mut self, transactions: &[Transaction], among: &[usize]) {
         let mut events: Vec<(u64, usize, bool)> = Vec::new();
-        for (index, transaction) in transactions.iter().enumerate().filter(|(i, _)| took_place[*i]) {
+        for &index in among {
+            let transaction = &transactions[index];
             events.push((transaction.course.invoked, index, false));
             if let Some(at) = transaction.course.answered {
                 events.push((at, index, true));
@@ -196,10 +223,32 @@ mod tests {
 
     fn txn(at: (u64, u64), reads: &[(i64, i64)], writes: &[(i64, i64, i64)]) -> Transaction {
         Transaction {
-            course: Course { invoked: at.0, answered: Some(at.1), outcome: Outcome::Committed },
+            course: Course { invoked: at.0, answered: Some(at.1), outcome: Outcome::Committed, gateway: at.0 },
             reads: reads.to_vec(),
             writes: writes.to_vec(),
         }
+    }
+
+    /// What is wrong with these is wrong with several leaseholders, too, though no two share a gateway.
+    fn check(history: &[Transaction]) -> Result<(), String> {
+        let strict = super::check(history, RealTime::Everywhere);
+        assert_eq!(super::check(history, RealTime::WhereShared).is_ok(), strict.is_ok());
+        strict
+    }
+
+    #[test]
+    fn several_leaseholders_keep_real_time_where_a_key_or_a_gateway_is_shared() {
+        // The reader sees the later write, and not the earlier one.
+        let reader = txn((0, 9), &[(1, 0), (2, 11)], &[]);
+        let unrelated = [txn((1, 2), &[], &[(1, 0, 10)]), txn((3, 4), &[], &[(2, 0, 11)]), reader];
+        assert!(super::check(&unrelated, RealTime::Everywhere).is_err());
+        assert_eq!(super::check(&unrelated, RealTime::WhereShared), Ok(()));
+        let mut one_gateway = unrelated.clone();
+        one_gateway[1].course.gateway = one_gateway[0].course.gateway;
+        assert!(super::check(&one_gateway, RealTime::WhereShared).is_err());
+        let mut one_key = unrelated;
+        one_key[..2].iter_mut().for_each(|writer| writer.reads.push((3, 0)));
+        assert!(super::check(&one_key, RealTime::WhereShared).is_err());
     }
 
     #[test]

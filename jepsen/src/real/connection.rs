@@ -22,6 +22,7 @@ const CONNECT: Duration = Duration::from_secs(1);
 
 /// A connection.
 pub struct Connection {
+    address: SocketAddr,
     client: tokio_postgres::Client,
     /// Moves its bytes.
     mover: JoinHandle<()>,
@@ -44,7 +45,7 @@ impl Connection {
             Ok(Ok((client, connection))) => {
                 // It ends with an error where the node does, which the next statement is told.
                 let mover = tokio::spawn(async move { drop(connection.await) });
-                Ok(Connection { client, mover, given_up: false, in_past: false })
+                Ok(Connection { address, client, mover, given_up: false, in_past: false })
             }
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("no connection within {CONNECT:?}")),
@@ -118,6 +119,10 @@ fn slices(rows: &[Vec<Option<String>>]) -> Vec<&[Option<String>]> {
 }
 
 impl Client for Connection {
+    fn gateway(&self) -> u64 {
+        self.address.port().into()
+    }
+
     async fn create_tables(&mut self) -> Result<(), Failure> {
         for sql in sql_text::create_tables() {
             self.run(&sql).await?;

@@ -31,6 +31,10 @@ impl<C> Told<C> {
 }
 
 impl<C: Client> Client for Told<C> {
+    fn gateway(&self) -> u64 {
+        self.inner.gateway()
+    }
+
     async fn create_tables(&mut self) -> Result<(), Failure> {
         self.inner.create_tables().await
     }

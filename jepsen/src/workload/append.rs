@@ -20,7 +20,7 @@ pub async fn set_up<C: Client>(client: &mut C) -> Result<(), Failure> {
 /// One transaction.
 pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
     let recorder = &context.recorder;
-    let index = invoke(recorder);
+    let index = invoke(recorder, client.gateway());
     let result = transaction(client, context, index).await;
     let answered = recorder.event();
     recorder.answer(|h| {
@@ -34,8 +34,8 @@ pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Fa
     result
 }
 
-fn invoke(recorder: &Recorder) -> usize {
-    let course = Course::begun(recorder.event());
+fn invoke(recorder: &Recorder, gateway: u64) -> usize {
+    let course = Course::begun(recorder.event(), gateway);
     recorder.invoke(|h| {
         h.appends.push(Transaction { course, reads: Vec::new(), appends: Vec::new() });
         h.appends.len() - 1
@@ -75,7 +75,7 @@ async fn transaction<C: Client>(client: &mut C, context: &Context, index: usize)
 
 /// A last look at every list, as one transaction of the history.
 pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), Failure> {
-    let index = invoke(recorder);
+    let index = invoke(recorder, client.gateway());
     let mut reads = Vec::new();
     for key in 0..LISTS {
         reads.push((key, client.execute(&Op::List { key }).await?.elements()));

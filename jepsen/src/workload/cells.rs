@@ -14,7 +14,7 @@ const CELLS: u64 = 12;
 /// One transaction.
 pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
     let recorder = &context.recorder;
-    let index = invoke(recorder);
+    let index = invoke(recorder, client.gateway());
     let result = transaction(client, context, index).await;
     let answered = recorder.event();
     recorder.answer(|h| h.transactions[index].course.end(answered, &result));
@@ -25,8 +25,8 @@ pub async fn step<C: Client>(client: &mut C, context: &Context) -> Result<(), Fa
     }
 }
 
-fn invoke(recorder: &Recorder) -> usize {
-    let course = Course::begun(recorder.event());
+fn invoke(recorder: &Recorder, gateway: u64) -> usize {
+    let course = Course::begun(recorder.event(), gateway);
     recorder.invoke(|h| {
         h.transactions.push(Transaction { course, reads: Vec::new(), writes: Vec::new() });
         h.transactions.len() - 1
@@ -123,7 +123,7 @@ async fn wander<C: Client>(client: &mut C, context: &Context) -> Result<Done, Fa
 
 /// A last look at every cell, as one transaction of the history.
 pub async fn check<C: Client>(client: &mut C, recorder: &Recorder) -> Result<(), Failure> {
-    let index = invoke(recorder);
+    let index = invoke(recorder, client.gateway());
     let rows = client.execute(&Op::Scan { table: Table::Cells }).await?.rows();
     let answered = recorder.event();
     recorder.invoke(|h| {

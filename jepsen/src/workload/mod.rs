@@ -195,8 +195,8 @@ async fn check_state<C: Client>(
 fn check_histories(recorder: &Recorder) -> Result<(), String> {
     recorder.with(|histories| {
         let history = crate::check::linear::check(&histories.operations, register::INITIAL)
-            .and_then(|()| crate::check::serial::check(&histories.transactions))
-            .and_then(|()| crate::check::append::check(&histories.appends));
+            .and_then(|()| crate::check::serial::check(&histories.transactions, histories.real_time))
+            .and_then(|()| crate::check::append::check(&histories.appends, histories.real_time));
         match (&histories.violations[..], history) {
             ([], history) => history,
             ([only], Ok(())) => Err(only.clone()),

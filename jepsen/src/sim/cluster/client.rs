@@ -33,6 +33,7 @@ type Call = (Ask, oneshot::Sender<Result<Told, Failure>>);
 
 /// A connection. It is lost with its node.
 pub struct Connection {
+    node: usize,
     calls: mpsc::UnboundedSender<Call>,
     /// Nothing of what is open takes effect before a commit is asked for.
     in_transaction: bool,
@@ -54,7 +55,7 @@ impl Connection {
             move || runtime.is_running()
         };
         runtime.spawn("session", Box::pin(serve(client, asked, lives)));
-        Some(Connection { calls, in_transaction: false, is_lost: false })
+        Some(Connection { node, calls, in_transaction: false, is_lost: false })
     }
 
     /// Whether its node has gone.
@@ -110,6 +111,10 @@ async fn serve(mut client: SqlClient, mut asked: mpsc::UnboundedReceiver<Call>, 
 }
 
 impl Client for Connection {
+    fn gateway(&self) -> u64 {
+        self.node as u64
+    }
+
     async fn create_tables(&mut self) -> Result<(), Failure> {
         self.done(Ask::CreateTables).await
     }
