@@ -32,6 +32,14 @@ pub enum Table {
     Done,
     /// References workload: child → parent.
     Children,
+    /// Long-fork workload: groups of rows.
+    Forks,
+    /// Sequential workload: the same.
+    Chains,
+    /// Monotonic workload: counter → its value.
+    Counters,
+    /// Unique workload: owner → name.
+    Names,
 }
 
 impl Table {
@@ -82,6 +90,10 @@ impl Table {
             Table::Jobs => "jobs",
             Table::Done => "done",
             Table::Children => "children",
+            Table::Forks => "forks",
+            Table::Chains => "chains",
+            Table::Counters => "counters",
+            Table::Names => "names",
         }
     }
 }

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::check::group::Group;
 use crate::check::linear::Operation;
+use crate::check::monotonic::Counts;
 use crate::check::serial::Transaction;
 use crate::client::{Failure, Table};
 
@@ -142,6 +144,10 @@ pub struct Histories {
     pub searches: Searches,
     /// Set workload, by key.
     pub elements: BTreeMap<i64, Element>,
+    /// Long-fork and sequential workloads: the groups of each table, by number.
+    pub groups: BTreeMap<Table, Vec<Group>>,
+    /// Monotonic workload.
+    pub counts: Counts,
     /// Whole accounts tables as read at a snapshot, for time travel.
     pub snapshots: Vec<(String, Vec<(i64, i64)>)>,
     /// What a client saw that it must not have seen.

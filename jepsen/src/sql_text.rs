@@ -7,12 +7,16 @@ use crate::client::{Answer, Failure, Op, Table};
 pub fn create_tables() -> Vec<String> {
     let table = |table: Table| {
         let name = table.name();
-        let key = if table.has_key() { "PRIMARY KEY" } else { "NOT NULL" };
-        let create = format!("CREATE TABLE {name} (k bigint {key}, v {} NOT NULL)", table.value_type());
         let index = table.is_indexed().then(|| format!("CREATE INDEX {name}_v ON {name} (v)"));
-        [create].into_iter().chain(index)
+        [create_table(table)].into_iter().chain(index)
     };
     Table::USUAL.into_iter().flat_map(table).collect()
+}
+
+/// The statement that creates a table, without its index.
+pub fn create_table(table: Table) -> String {
+    let key = if table.has_key() { "PRIMARY KEY" } else { "NOT NULL" };
+    format!("CREATE TABLE {} (k bigint {key}, v {} NOT NULL)", table.name(), table.value_type())
 }
 
 /// A statement as text.

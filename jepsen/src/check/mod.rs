@@ -1,5 +1,7 @@
 //! Checkers of histories.
 
 pub mod append;
+pub mod group;
 pub mod linear;
+pub mod monotonic;
 pub mod serial;

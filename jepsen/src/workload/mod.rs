@@ -4,12 +4,16 @@ pub mod append;
 pub mod bank;
 pub mod cells;
 pub mod committed;
+pub mod groups;
 pub mod load;
+pub mod monotonic;
 pub mod queue;
 pub mod references;
 pub mod register;
 pub mod set;
+pub mod unique;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,7 +21,7 @@ use std::time::Duration;
 use cairn_kv::seam::Runtime;
 use cairn_kv::sim::SimRng;
 
-use crate::client::{Client, Failure};
+use crate::client::{Client, Failure, Table};
 use crate::history::Recorder;
 
 /// Which workload a client runs.
@@ -41,6 +45,34 @@ pub enum Workload {
     Queue,
     /// Foreign keys; nothing refers to what is not there.
     References,
+    /// Rows that are written each by itself; all readers see them come in one order.
+    LongFork,
+    /// Rows that one client writes one after the other; nobody sees a later one without the earlier ones.
+    Sequential,
+    /// Counters that are raised above all others; no number is given twice, none goes back.
+    Monotonic,
+    /// Names that are claimed; none has two owners.
+    Unique,
+}
+
+/// Where a table or an index is split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// Before a value of `k`.
+    Rows(&'static str, i64),
+    /// Before a value of `v`.
+    Index(&'static str, i64),
+}
+
+impl Place {
+    /// The statement that splits there; `apart`: what lies behind gets a lease of its own.
+    pub fn split(self, apart: bool) -> String {
+        let (kind, name, at) = match self {
+            Place::Rows(table, at) => ("TABLE", table, at),
+            Place::Index(index, at) => ("INDEX", index, at),
+        };
+        format!("ALTER {kind} {name} SPLIT AT VALUES ({at}){}", if apart { " APART" } else { "" })
+    }
 }
 
 impl Workload {
@@ -55,6 +87,49 @@ impl Workload {
         Workload::Append,
         Workload::Queue,
     ];
+
+    /// Where splits have its transactions go over several ranges. The first is among rows: split apart, it has them go over
+    /// several crews.
+    pub const fn places(self) -> &'static [Place] {
+        use Place::{Index, Rows};
+        use groups::PART;
+        const LAST_PART: i64 = 2 * PART;
+        match self {
+            Workload::Bank | Workload::Committed => {
+                &[Rows("accounts", 5), Rows("accounts", 8), Index("accounts_v", 1_000), Rows("ledger", 0)]
+            }
+            Workload::Register => &[Rows("registers", 2), Rows("registers", 4)],
+            Workload::Set => &[Rows("items", 30), Rows("items", 300), Index("items_v", 3)],
+            Workload::Cells => &[Rows("cells", 5), Rows("cells", 9), Rows("cells", 3)],
+            Workload::Load => &[Rows("loads", 0), Index("loads_v", 50)],
+            Workload::Append => &[Rows("lists", 2), Rows("lists", 4), Rows("lists", 5)],
+            Workload::Queue => &[Rows("jobs", 30), Rows("jobs", 300), Rows("done", 0)],
+            Workload::References => {
+                &[Rows("parents", 2), Rows("children", 6), Index("children_v", 2), Rows("heirs", 6)]
+            }
+            Workload::LongFork => &[Rows("forks", PART), Rows("forks", LAST_PART)],
+            Workload::Sequential => &[Rows("chains", PART), Rows("chains", LAST_PART)],
+            Workload::Monotonic => &[Rows("counters", 1), Rows("counters", 3)],
+            Workload::Unique => &[Rows("names", PART), Rows("names", LAST_PART), Index("names_v", 3)],
+        }
+    }
+}
+
+/// The places of `workloads`, each once: the first ones of all, and the others.
+pub fn places(workloads: &[Workload]) -> (Vec<Place>, Vec<Place>) {
+    let (mut firsts, mut others) = (Vec::new(), Vec::new());
+    for places in workloads.iter().map(|workload| workload.places()) {
+        if !firsts.contains(&places[0]) {
+            firsts.push(places[0]);
+            others.extend_from_slice(&places[1..]);
+        }
+    }
+    (firsts, others)
+}
+
+/// Those of `workloads` that have tables of their own, each once.
+fn unusual(workloads: &[Workload]) -> BTreeSet<Workload> {
+    workloads.iter().copied().filter(|workload| !Workload::USUAL.contains(workload)).collect()
 }
 
 /// What a client's task has besides its connection.
@@ -86,8 +161,15 @@ impl Context {
 /// Creates the tables of `workloads` and their first rows. Run once, without faults.
 pub async fn set_up<C: Client>(client: &mut C, workloads: &[Workload]) -> Result<(), Failure> {
     client.create_tables().await?;
-    if workloads.contains(&Workload::References) {
-        references::set_up(client).await?;
+    for workload in unusual(workloads) {
+        match workload {
+            Workload::References => references::set_up(client).await?,
+            Workload::LongFork => groups::set_up(client, Table::Forks).await?,
+            Workload::Sequential => groups::set_up(client, Table::Chains).await?,
+            Workload::Monotonic => monotonic::set_up(client).await?,
+            Workload::Unique => unique::set_up(client).await?,
+            usual => unreachable!("{usual:?} has its tables"),
+        }
     }
     client.begin().await?;
     bank::set_up(client).await?;
@@ -143,6 +225,10 @@ pub async fn step<C: Client>(workload: Workload, client: &mut C, context: &Conte
         Workload::Append => append::step(client, context).await,
         Workload::Queue => queue::step(client, context).await,
         Workload::References => references::step(client, context).await,
+        Workload::LongFork => groups::fork(client, context).await,
+        Workload::Sequential => groups::chain(client, context).await,
+        Workload::Monotonic => monotonic::step(client, context).await,
+        Workload::Unique => unique::step(client, context).await,
     }
 }
 
@@ -157,8 +243,8 @@ pub async fn check<C: Client>(
             check_state(workload, client, recorder).await?;
         }
     }
-    if workloads.contains(&Workload::References) {
-        check_state(Workload::References, client, recorder).await?;
+    for workload in unusual(workloads) {
+        check_state(workload, client, recorder).await?;
     }
     check_histories(recorder)
 }
@@ -188,6 +274,10 @@ async fn check_state<C: Client>(
         Workload::Append => append::check(client, recorder).await,
         Workload::Queue => queue::check(client, recorder).await,
         Workload::References => references::check(client, recorder).await,
+        Workload::LongFork => groups::check(client, recorder, Table::Forks).await,
+        Workload::Sequential => groups::check(client, recorder, Table::Chains).await,
+        Workload::Monotonic => monotonic::check(client, recorder).await,
+        Workload::Unique => unique::check(client, recorder).await,
     };
     checked.map_err(|failure| format!("the final check failed: {failure}"))
 }
