@@ -15,6 +15,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::crews::{Crew, parts_of};
+use crate::gateway::progress::Onlooker;
 use crate::gateway::remote::{Hints, RemoteLeaseholder, RemoteSession, refusal};
 use crate::gateway::turns::Turns;
 use crate::leaseholder::commit::changed_leaseholder;
@@ -119,6 +120,16 @@ pub struct Faults {
     pub read_behind: bool,
     /// A SQL transaction that is run again after a conflict does not look whether it answers as before.
     pub blind_replay: bool,
+    /// A leaseholder serves other nodes' gateways whatever keys they ask for, also those that were split apart from its own.
+    pub any_keys: bool,
+    /// Stamps of reads count under whatever lease they were taken.
+    pub old_stamps: bool,
+    /// What gateways that have fallen silent have at a leaseholder stays there.
+    pub keep_the_dead: bool,
+    /// Readers pass the intents of a commit over crews as if they had pushed it, of which the anchor knows nothing.
+    pub push_prepared: bool,
+    /// An anchor that has no record of a transaction yet says that it has failed, and goes on with it.
+    pub answer_undecided: bool,
     /// A snapshot that was drawn at one crew's leaseholder is read at any other, whatever its clock shows.
     pub one_clock: bool,
     /// Of a commit over several crews, whoever has lost its coordinator takes it for aborted, without having asked.
@@ -170,6 +181,7 @@ pub struct Db {
     pub(crate) turns: Arc<Turns>,
     /// Answers questions of other nodes.
     answers: OnceLock<Answers>,
+    pub(crate) onlooker: OnceLock<Onlooker>,
 }
 
 /// What answers a question of another node, at once.
@@ -236,6 +248,7 @@ impl Db {
             resumed: AtomicU64::new(0),
             turns: Arc::default(),
             answers: OnceLock::new(),
+            onlooker: OnceLock::new(),
         }))
     }
 
@@ -587,5 +600,17 @@ impl Db {
     pub fn describe_locks(&self) -> String {
         let describe = |one: &Arc<Leaseholder>| one.locks.describe() + &one.prepared.describe();
         self.leaseholders().iter().map(describe).collect()
+    }
+
+    /// The same, and whether there are latches or transactions with intents: empty where nothing is under way.
+    pub fn describe_unfinished(&self) -> String {
+        let mut text = self.describe_locks();
+        for one in self.leaseholders() {
+            let kinds = [(one.latches.is_empty(), "latches"), (one.holders.is_empty(), "holders of intents")];
+            for (_, kind) in kinds.into_iter().filter(|(is_empty, _)| !is_empty) {
+                text += &format!("{kind} in the crew of {}\n", one.captain);
+            }
+        }
+        text
     }
 }

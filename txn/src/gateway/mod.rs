@@ -24,6 +24,7 @@ pub mod intents;
 pub mod open_sessions;
 pub(crate) mod over_crews;
 pub(crate) mod participant;
+pub mod progress;
 pub mod read;
 pub mod read_set;
 pub(crate) mod references;

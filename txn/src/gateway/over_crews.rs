@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use super::buffer::Entry;
 use super::circles::unless_in_circle;
 use super::participant::{Asking, Preparing, Settling, Writes};
+use super::progress::Progress;
 use super::sides::{AnySide, Side};
 use crate::leaseholder::admit::behind;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
@@ -116,6 +117,7 @@ impl Txn {
         let outcome = crossing.commit(&asking, &mut sides, staging).await;
         match &outcome {
             Ok(commit_ts) => {
+                crossing.has_come(&asking, Progress::Decided).await;
                 // Until a staging record says committed, only the anchor may act on it: the others ask that one.
                 let told = sides.iter_mut().filter(|side| (side.captain == crossing.anchor) == is_staged);
                 join_all(told.map(|side| side.participant.has_committed(*commit_ts))).await;
@@ -188,7 +190,11 @@ impl Crossing {
             let settling = Settling { read_ts: self.read_ts, commit_ts, lays, staging };
             side.participant.settle(asking, side.locks, side.earlier_reads, settling)
         }));
-        match settled.await.into_iter().collect::<Result<(), TxnError>>() {
+        let settled = settled.await.into_iter().collect::<Result<(), TxnError>>();
+        if settled.is_ok() {
+            self.has_come(asking, Progress::Settled).await;
+        }
+        match settled {
             Ok(()) if is_staged => Ok(commit_ts),
             Err(error) if is_staged => self.verdict(asking, error).await,
             Ok(()) => {
@@ -222,7 +228,9 @@ impl Crossing {
             let busy = prepared.iter().find(|(_, ts)| ts.is_none()).map(|(captain, _)| *captain);
             if busy.is_none() {
                 let chosen = prepared.into_iter().filter_map(|(_, ts)| ts);
-                return Ok(chosen.fold(self.read_ts, Timestamp::max));
+                let commit_ts = chosen.fold(self.read_ts, Timestamp::max);
+                self.has_come(asking, Progress::Prepared).await;
+                return Ok(commit_ts);
             }
             self.give_up(asking, sides).await;
             awaited = busy;
@@ -244,6 +252,15 @@ impl Crossing {
             prepared.await.map(|ts| (side.captain, ts))
         }));
         prepared.await.into_iter().collect()
+    }
+
+    /// Tells who looks on that it has taken a step.
+    async fn has_come(&self, asking: &Asking<'_>, to: Progress) {
+        if let Some(onlooker) = asking.db.onlooker.get() {
+            let others = self.parts.keys().copied().filter(|captain| *captain != self.anchor);
+            let captains = std::iter::once(self.anchor).chain(others).collect();
+            onlooker(to, captains).await;
+        }
     }
 
     /// Nothing of it is latched any more, or will be soon.

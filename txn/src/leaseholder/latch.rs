@@ -268,6 +268,11 @@ impl Latches {
         Ok(LatchGuard { latches: Arc::clone(self), set, wrote: false, watched: None, followed: None })
     }
 
+    /// Whether nothing is latched.
+    pub fn is_empty(&self) -> bool {
+        self.active.lock().is_empty()
+    }
+
     /// Whether a span is latched: then a key may have a writer that its slot does not count.
     pub fn has_spans(&self) -> bool {
         self.spans.load(Ordering::SeqCst) != 0

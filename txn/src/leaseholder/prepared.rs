@@ -414,6 +414,12 @@ impl Leaseholder {
             }
             self.lay(prepared, commit_ts, record, patience.cancel).await?;
         }
+        if let What::Latched(latch, _) = &prepared.what
+            && lays
+            && self.faults.push_prepared
+        {
+            latch.raise(commit_ts.add_micros(50_000));
+        }
         prepared.state.lock().is_settled = true;
         Ok(())
     }
@@ -571,6 +577,7 @@ impl Leaseholder {
     pub(super) async fn outcome_of(&self, identity: &TxnIdentity) -> Result<Ended, TxnError> {
         let never = CancelToken::default();
         if let Some(prepared) = self.prepared.find(&identity.txn_id)
+            && !self.faults.answer_undecided
             && !self.unless_over(&never, prepared.has_ended()).await?
         {
             return Err(self.outcome_unknown());

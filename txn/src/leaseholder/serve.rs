@@ -121,6 +121,12 @@ impl Leaseholder {
         self.end_sessions(self.gateways.gone(gateway, &self.live));
     }
 
+    /// Adds reads as they were sent to `set`.
+    fn add_reads(&self, set: &mut ReadSet, reads: &wire::Reads) {
+        let lease = if self.faults.old_stamps { reads.lease } else { self.lease.sequence };
+        add_reads(set, reads, lease, &self.slots);
+    }
+
     /// Carries out a request; `is_heard`: its gateway was.
     async fn answer(
         self: &Arc<Leaseholder>,
@@ -144,7 +150,7 @@ impl Leaseholder {
         let Request { gateway, txn, expected, objects, body: Some(body), .. } = request else {
             return Err(malformed());
         };
-        if self.keys.as_ref().is_some_and(|keys| !keys.are_asked_for(&body)) {
+        if self.keys.as_ref().is_some_and(|keys| !keys.are_asked_for(&body)) && !self.faults.any_keys {
             // A range was split apart, and the gateway does not know it yet.
             return Ok(Outcome::Elsewhere(Done {}));
         }
@@ -362,7 +368,7 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<Outcome, TxnError> {
         let mut reads = ReadSet::default();
-        add_reads(&mut reads, &refresh.reads, self.lease.sequence, &self.slots);
+        self.add_reads(&mut reads, &refresh.reads);
         let own = Own { holder: holder.as_ref(), ..Own::default() };
         let span = (Timestamp(refresh.after), Timestamp(refresh.upto));
         self.refresh(&mut reads, span, own, cancel, |_| false).await?;
@@ -426,7 +432,7 @@ impl Leaseholder {
             Body::LockSome(some) => self.take_some(step, some).await,
             Body::Release(release) => self.take_release(step, release).await,
             Body::Stage(stage) => {
-                add_reads(&mut step.kept.reads, &stage.reads, self.lease.sequence, &self.slots);
+                self.add_reads(&mut step.kept.reads, &stage.reads);
                 Ok(DONE)
             }
             Body::WriteIntents(request) => self.take_intents(step, request).await,
@@ -651,7 +657,7 @@ impl Leaseholder {
                 return Ok(found);
             }
         }
-        add_reads(reads, &commit.reads, self.lease.sequence, &self.slots);
+        self.add_reads(reads, &commit.reads);
         let request = CommitRequest {
             who: step.session.who,
             node: step.node,
@@ -681,7 +687,7 @@ impl Leaseholder {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
         let holder = step.session.holder().ok_or_else(malformed)?;
         let Kept { locks, reads, .. } = step.kept;
-        add_reads(reads, &commit.reads, self.lease.sequence, &self.slots);
+        self.add_reads(reads, &commit.reads);
         let request = CommitIntents {
             holder: &holder,
             node: step.node,
@@ -702,7 +708,7 @@ impl Leaseholder {
     ) -> Result<Outcome, TxnError> {
         let wire::Prepare { commit, waits, are_laid, ignored } = prepare;
         let Kept { locks, reads, prepared, .. } = step.kept;
-        add_reads(reads, &commit.reads, self.lease.sequence, &self.slots);
+        self.add_reads(reads, &commit.reads);
         if are_laid {
             let holder = step.session.holder().ok_or_else(malformed)?;
             let (made, ts) = self.prepare_intents(&holder, step.node, intervals(&ignored)).await?;
@@ -741,7 +747,7 @@ impl Leaseholder {
         if settle.lays && prepared.is_none() {
             return Err(changed_leaseholder());
         }
-        add_reads(reads, &settle.reads, self.lease.sequence, &self.slots);
+        self.add_reads(reads, &settle.reads);
         let request = Settlement {
             isolation,
             read_ts: Timestamp(settle.read_ts),

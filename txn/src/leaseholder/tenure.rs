@@ -206,6 +206,9 @@ pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(),
 /// Ends the sessions of gateways that have fallen silent, so that what they have locked is free.
 async fn look_after_gateways(leaseholder: Weak<Leaseholder>) {
     while let Some(leaseholder) = after(LOOK_EVERY, &leaseholder).await {
+        if leaseholder.faults.keep_the_dead {
+            return;
+        }
         let now = leaseholder.store.env().clock.monotonic_nanos();
         for gateway in leaseholder.gateways.silent_since(now.saturating_sub(SILENCE.as_nanos() as u64)) {
             tracing::warn!(node = gateway.node, "a gateway has fallen silent: its transactions are ended");
