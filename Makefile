@@ -45,12 +45,15 @@ suite: setup
 	.ci/cargo nextest run --workspace
 
 # With the binaries that the suite has built: to optimize them whole takes longer than the seeds take with these.
-simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and 3 crashes; 60 of three nodes, 20 of five
+simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and 3 crashes; 130 of clusters, 37 of them with leases apart
 	$(BUILT)/cairn-jepsen sim --seed 1 --seeds 500 --twice 50 --quiet
-	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 60 --twice 6 --quiet
-	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 20 --nodes 5 --twice 2 --quiet
-	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 30 --spares 2 --twice 3 --quiet
+	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 40 --twice 4 --quiet
+	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 13 --nodes 5 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 20 --spares 2 --twice 2 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 20 --resize --twice 2 --quiet
+	$(BUILT)/cairn-jepsen cluster --apart --seed 1 --seeds 20 --twice 2 --quiet
+	$(BUILT)/cairn-jepsen cluster --apart --seed 21 --seeds 7 --nodes 5 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster --apart --seed 31 --seeds 10 --spares 2 --twice 1 --quiet
 
 jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of processes (FAULTS=number): jepsen-out
 	.ci/cargo build --release -p cairn-server -p cairn-jepsen
@@ -58,7 +61,11 @@ jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of 
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS)
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --together --seed $(SEED) --faults $(FAULTS) --out jepsen-out/together
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --out jepsen-out/apart
 
 jepsen-smoke: suite ## three processes, a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke

@@ -4,13 +4,17 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use cairn_jepsen::sim::cluster::ambush::Tally;
 use cairn_jepsen::sim::cluster::{self, Plan, Plant};
+use cairn_jepsen::workload::Workload;
 use cairn_kv::sim::Timeline;
+use clap::ValueEnum;
+use parking_lot::Mutex;
 
 use super::{for_each_seed, verdict};
 
-/// Runs that shrinking a failure may take.
-const SHRINK_RUNS: usize = 60;
+/// In so many virtual seconds of misfortunes with ranges apart, each blow hits behind each step of a commit.
+const SECONDS_FOR_ALL_BLOWS: u64 = 800;
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -33,6 +37,12 @@ pub struct Arguments {
     /// Ranges split and merge by themselves, at tiny sizes, and are merged on request.
     #[arg(long)]
     resize: bool,
+    /// What the clients do, one client each, in place of what the seed says.
+    #[arg(long = "workload", value_enum, value_delimiter = ',')]
+    workloads: Vec<Workload>,
+    /// Runs that shrinking a failure may take.
+    #[arg(long, default_value_t = 60)]
+    shrink: usize,
     /// Virtual seconds of misfortunes for each seed.
     #[arg(long, default_value_t = 8)]
     seconds: u64,
@@ -67,6 +77,8 @@ struct Totals {
     follower_reads: AtomicU64,
     virtual_ms: AtomicU64,
     failed: AtomicU64,
+    over_crews: Mutex<Tally>,
+    cleared_ms: AtomicU64,
 }
 
 /// Runs the simulations.
@@ -77,7 +89,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     let is_enough = || arguments.first && totals.failed.load(Ordering::SeqCst) > 0;
     let one = |seed| one_seed(arguments, seed, &totals);
     let jobs = for_each_seed(seeds, arguments.jobs, is_enough, one);
-    let Totals { seeds, commits, unknown, crashes, leases, follower_reads, virtual_ms, failed } = totals;
+    let Totals { seeds, commits, unknown, crashes, leases, follower_reads, virtual_ms, failed, over_crews, cleared_ms } = totals;
     let (seeds, failed, elapsed) = (seeds.into_inner(), failed.into_inner(), started.elapsed().as_secs_f64());
     let virtual_seconds = virtual_ms.into_inner() as f64 / 1e3;
     println!(
@@ -90,19 +102,31 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         leases.into_inner(),
         follower_reads.into_inner(),
     );
+    if arguments.apart && arguments.plant.is_none() {
+        let (over_crews, cleared_ms) = (over_crews.into_inner(), cleared_ms.into_inner());
+        println!("{over_crews}\nnothing was left of a dead coordinator after at most {cleared_ms} ms");
+        let is_long = seeds * arguments.seconds >= SECONDS_FOR_ALL_BLOWS && arguments.workloads.is_empty();
+        if let Some(missing) = over_crews.missing().filter(|_| is_long) {
+            println!("FAILED: {missing:?} has never happened");
+            return ExitCode::FAILURE;
+        }
+    }
     verdict(arguments.plant, failed, seeds)
 }
 
 fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
-    let plan = Plan {
+    let usual = if arguments.apart { Plan::apart } else { Plan::new };
+    let mut plan = Plan {
         ms: arguments.seconds * 1_000,
         plant: arguments.plant,
         spares: arguments.spares as usize,
-        apart: arguments.apart,
         resizes: arguments.resize,
         timeline: arguments.trace.then_some(Timeline::Print),
-        ..Plan::new(seed, arguments.nodes as usize)
+        ..usual(seed, arguments.nodes as usize)
     };
+    if !arguments.workloads.is_empty() {
+        plan.clients.clone_from(&arguments.workloads);
+    }
     let mut report = cluster::run(&plan);
     if seed - arguments.seed < arguments.twice && report.failure.is_none() {
         let again = cluster::run(&Plan { timeline: None, ..plan.clone() });
@@ -123,6 +147,8 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
     for (total, value) in sums {
         total.fetch_add(value, Ordering::SeqCst);
     }
+    totals.over_crews.lock().add(&report.over_crews);
+    totals.cleared_ms.fetch_max(report.cleared_ms, Ordering::SeqCst);
     if arguments.quiet && report.failure.is_none() {
         return;
     }
@@ -141,8 +167,8 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
     );
     if let Some(failure) = &report.failure {
         text += &format!("seed {seed} FAILED: {failure}\n");
-        if arguments.plant.is_none() && !arguments.trace {
-            let events = cluster::shrink(&plan, &report.events, SHRINK_RUNS);
+        if arguments.plant.is_none() && !arguments.trace && arguments.shrink > 0 {
+            let events = cluster::shrink(&plan, &report.events, arguments.shrink);
             text += &format!("of {} misfortunes these are enough:\n", report.events.len());
             events.iter().for_each(|event| text += &format!("    {event}\n"));
             let shrunk = Plan { events: Some(events), timeline: Some(Timeline::Tail), ..plan };
@@ -150,8 +176,10 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
             text += &format!("then: {}\n", again.failure.unwrap_or_default());
             again.tail.iter().rev().take(60).rev().for_each(|line| text += &format!("    {line}\n"));
         }
+        let named = arguments.workloads.iter().filter_map(Workload::to_possible_value);
+        let workloads: String = named.map(|name| format!(" --workload {}", name.get_name())).collect();
         text += &format!(
-            "again: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{} --trace\n",
+            "again: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{}{workloads} --trace\n",
             arguments.nodes,
             arguments.spares,
             arguments.seconds,

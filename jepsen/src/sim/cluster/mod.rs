@@ -4,7 +4,11 @@
 //! While it runs, never two nodes serve the same keys, leases follow on one another, no node has a key in two ranges, and replicas of a range
 //! that have applied the same entry have the same content. Then the network is whole, all nodes run, every client gets its last answer, all replicas come to
 //! the same state, and the workloads check it and their histories.
+//!
+//! Where ranges are led apart, commits over them are struck between their steps ([`ambush`]), and before the end the coordinator of one
+//! stays dead: the others have to be rid of all that it has left within seconds.
 
+pub mod ambush;
 mod client;
 pub mod schedule;
 mod world;
@@ -23,11 +27,13 @@ use cairn_raft::{RangeId, SnapshotConfig, Store, StoreConfig};
 use cairn_server::layers;
 use cairn_txn::{CancelToken, DbConfig, Sizing};
 
-use crate::history::Recorder;
+use crate::client::{Client, Op};
+use crate::history::{RealTime, Recorder};
 use crate::sim::on_own_thread;
 use crate::sim::told::Told;
 use crate::workload::{self, Context, Workload};
 
+use self::ambush::{Blow, Tally};
 use self::client::Connection;
 use self::schedule::{Event, Misfortune};
 use self::world::World;
@@ -79,6 +85,28 @@ pub enum Plant {
     ReadBehind,
     /// A key that a row refers to is read like any other.
     BlindReferences,
+    /// A transaction whose timestamp moves does not look at what it has read again.
+    NoRefresh,
+    /// A commit does not look whether what it has locked or overwrites is still the newest.
+    NoValidation,
+    /// A snapshot is read at any leaseholder, whatever its clock shows.
+    OneClock,
+    /// Intents whose coordinator is lost are taken for aborted.
+    AbortUnasked,
+    /// They are taken for committed.
+    CommitUnasked,
+    /// An anchor that has no record yet says that there will be none.
+    AnswerUndecided,
+    /// Readers pass prepared intents as if they had pushed them.
+    PushPrepared,
+    /// A leaseholder serves keys that were split apart from its own.
+    AnyKeys,
+    /// Stamps that were taken under another lease count.
+    OldStamps,
+    /// What a gateway that has died has at a leaseholder stays there.
+    KeepTheDead,
+    /// Who has said that a staging transaction lacks an intent lays it all the same.
+    LateIntents,
 }
 
 /// One simulation of a cluster.
@@ -94,6 +122,8 @@ pub struct Plan {
     pub apart: bool,
     /// Ranges split and merge by themselves, at tiny sizes, and are merged on request.
     pub resizes: bool,
+    /// Records of commits go out together with the intents, where they can.
+    pub parallel_commit: bool,
     /// Virtual milliseconds of misfortunes.
     pub ms: u64,
     /// The misfortunes; none: as the seed says.
@@ -122,12 +152,25 @@ impl Plan {
             spares: 0,
             apart: false,
             resizes: false,
+            parallel_commit: true,
             ms: 8_000,
             events: None,
             clients,
             plant: None,
             timeline: None,
         }
+    }
+
+    /// The same where ranges are led apart. As crews are few, so are workloads: three, with three clients each, that meet.
+    pub fn apart(seed: u64, nodes: usize) -> Plan {
+        let mut all = <Workload as clap::ValueEnum>::value_variants().to_vec();
+        all.retain(|workload| *workload != Workload::Load);
+        // One of them commits over crews all the time.
+        let crossing = [Workload::Bank, Workload::Append, Workload::Set, Workload::Unique, Workload::Committed];
+        let rng = SimRng::stream(seed, "workloads");
+        let workloads = [*rng.choose(&crossing), all[seed as usize % all.len()], *rng.choose(&all)];
+        let parallel_commit = !rng.one_in(3);
+        Plan { apart: true, parallel_commit, clients: workloads.repeat(3), ..Plan::new(seed, nodes) }
     }
 }
 
@@ -148,6 +191,10 @@ pub struct Report {
     pub merges: u64,
     /// Looks at the past that followers served.
     pub follower_reads: u64,
+    /// Commits over crews, and what befell them.
+    pub over_crews: Tally,
+    /// From the last coordinator's death until nothing was left of any transaction, virtual milliseconds.
+    pub cleared_ms: u64,
     /// Virtual time that passed.
     pub virtual_time: Duration,
     /// Hash of everything that happened, and how much that was.
@@ -169,7 +216,7 @@ pub fn run(plan: &Plan) -> Report {
             events.extend(schedule::draw_departures(plan.seed, nodes, plan.ms));
         }
         if plan.apart {
-            events.extend(schedule::draw_splits_apart(plan.seed, nodes, plan.ms));
+            events.extend(schedule::draw_crews(plan.seed, nodes, plan.ms, workload::places(&plan.clients).0.len()));
         }
         if plan.resizes {
             events.extend(schedule::draw_merges(plan.seed, nodes, plan.ms));
@@ -186,6 +233,8 @@ pub fn run(plan: &Plan) -> Report {
         leases: 0,
         merges: 0,
         follower_reads: 0,
+        over_crews: Tally::default(),
+        cleared_ms: 0,
         virtual_time: Duration::ZERO,
         digest: Default::default(),
         events,
@@ -206,6 +255,7 @@ fn run_here(plan: &Plan) -> Report {
     let (store, mut db) = configs(plan.plant);
     // Where nodes are replaced it has not been tried.
     db.reads_near = plan.spares == 0;
+    db.parallel_commit = plan.parallel_commit;
     let sizing = Sizing { max_bytes: 2 << 10, look_every: Duration::from_millis(50), ..Sizing::default() };
     db.sizing = plan.resizes.then_some(sizing);
     let world = Arc::new(World::new(plan.seed, plan.nodes, plan.spares, store, db, plan.timeline));
@@ -216,9 +266,13 @@ fn run_here(plan: &Plan) -> Report {
         follower_reads: AtomicU64::new(0),
         leases: AtomicU64::new(0),
         merges: AtomicU64::new(0),
+        cleared_ms: AtomicU64::new(0),
         world: Arc::clone(&world),
         plan,
     };
+    if plan.apart {
+        run.recorder.invoke(|histories| histories.real_time = RealTime::WhereShared);
+    }
     let outcome = world.run(run.all());
     let failure = match outcome {
         Ok(outcome) => outcome.err(),
@@ -232,6 +286,8 @@ fn run_here(plan: &Plan) -> Report {
         leases: run.leases.load(Ordering::SeqCst),
         merges: run.merges.load(Ordering::SeqCst),
         follower_reads: run.follower_reads.load(Ordering::SeqCst),
+        over_crews: world.ambush.tally(),
+        cleared_ms: run.cleared_ms.load(Ordering::SeqCst),
         virtual_time: Duration::from_nanos(world.outside.clock.now_nanos()),
         digest: world.outside.trace.digest(),
         events: plan.events.clone().unwrap_or_default(),
@@ -288,13 +344,24 @@ fn configs(plant: Option<Plant>) -> (StoreConfig, DbConfig) {
         Some(Plant::ReadBehind) => db.faults.read_behind = true,
         Some(Plant::BlindReferences) => db.faults.blind_references = true,
         Some(Plant::ForgottenReads) => db.faults.forget_reads_at_split = true,
+        Some(Plant::NoRefresh) => db.faults.no_refresh = true,
+        Some(Plant::NoValidation) => db.faults.no_validation = true,
+        Some(Plant::OneClock) => db.faults.one_clock = true,
+        Some(Plant::AbortUnasked) => db.faults.abort_unasked = true,
+        Some(Plant::CommitUnasked) => db.faults.commit_unasked = true,
+        Some(Plant::AnswerUndecided) => db.faults.answer_undecided = true,
+        Some(Plant::PushPrepared) => db.faults.push_prepared = true,
+        Some(Plant::AnyKeys) => db.faults.any_keys = true,
+        Some(Plant::OldStamps) => db.faults.old_stamps = true,
+        Some(Plant::KeepTheDead) => db.faults.keep_the_dead = true,
+        Some(Plant::LateIntents) => db.faults.late_intents = true,
     }
     (store, db)
 }
 
 /// Ranges that a cluster is split into at most, and those of them that are led by themselves.
 const MOST_RANGES: usize = 12;
-const MOST_CREWS: usize = 5;
+const MOST_CREWS: usize = 7;
 
 /// One of the first keys that a store has.
 fn nth_key(store: &Store, number: u64) -> Option<Bytes> {
@@ -313,6 +380,15 @@ fn nth_key(store: &Store, number: u64) -> Option<Bytes> {
 /// Virtual milliseconds within which a whole and healthy cluster must have come to rest.
 const PEACE_MS: u64 = 40_000;
 
+/// Within so many after a coordinator's death nothing must be left of it.
+const CLEARED_MS: u64 = 5_000;
+
+/// Now and then a simulated disk takes so many times as long for a sync.
+const SLOWEST_SYNC: u64 = 20;
+
+/// For so many milliseconds the commit is waited for whose coordinator dies last.
+const LAST_AMBUSH_MS: u64 = 300;
+
 struct Run<'a> {
     plan: &'a Plan,
     world: Arc<World>,
@@ -323,6 +399,7 @@ struct Run<'a> {
     follower_reads: AtomicU64,
     leases: AtomicU64,
     merges: AtomicU64,
+    cleared_ms: AtomicU64,
 }
 
 impl Run<'_> {
@@ -347,9 +424,15 @@ impl Run<'_> {
         }
         let begun = world.now_ms();
         let watched = self.watch();
-        let troubled = self.trouble(begun);
+        let struck = world.ambush.strike_all(world, SimRng::stream(self.plan.seed, "blows"));
+        let troubled = async {
+            self.trouble(begun).await?;
+            self.heal();
+            if self.plan.apart { self.last_death().await } else { Ok(()) }
+        };
         tokio::select! {
             biased;
+            never = struck => match never {},
             failure = watched => return Err(failure),
             troubled = troubled => troubled?,
         }
@@ -613,6 +696,25 @@ impl Run<'_> {
                     runtime.spawn("merge", Box::pin(async move { drop(layers.db.merge(&at).await) }));
                 }
             }
+            Misfortune::SplitAt { place, apart } => {
+                let (firsts, others) = workload::places(&self.plan.clients);
+                let places = [firsts, others].concat();
+                let apart = apart && world.captains().len() < MOST_CREWS;
+                let sql = places[place as usize % places.len()].split(apart);
+                if let Some(connection) = Connection::open(world, node) {
+                    let mut client = Told::new(connection, world.outside.trace.clone(), u32::MAX);
+                    // It fails where a range begins there already, or the node does.
+                    let split = async move { drop(client.execute(&Op::Sql(sql)).await) };
+                    world.outside.executor.runtime().spawn("split", Box::pin(split));
+                }
+            }
+            Misfortune::Lead(crew) => {
+                let captains: Vec<RangeId> = world.captains().into_iter().collect();
+                if let Some(captain) = captains.get(crew as usize % captains.len().max(1)) {
+                    world.give_away(*captain, node, || {});
+                }
+            }
+            Misfortune::Ambush(blow, step) => world.ambush.lay(Some((blow, step))),
             Misfortune::Flush => {
                 if let Some(store) = world.store(node) {
                     // It fails where the store does, which is seen elsewhere.
@@ -671,32 +773,103 @@ impl Run<'_> {
         }
     }
 
-    /// All is well: everything comes to an end, and to the same end everywhere.
-    async fn peace(&self) -> Result<(), String> {
+    /// No more misfortunes come.
+    fn heal(&self) {
         let world = &self.world;
         world.network.heal();
         world.call_back();
-        self.stop.store(true, Ordering::SeqCst);
+        world.ambush.lay(None);
         for machine in &world.machines {
             machine.env.crash_after_polls(u64::from(u32::MAX));
             machine.env.crash_after_operations(u32::MAX);
         }
+    }
+
+    /// Lets a moment pass, and starts the nodes that have ended and may.
+    async fn tend(&self) {
+        self.world.sleep(20).await;
+        for node in self.nodes() {
+            self.end_failed(node);
+            self.world.start(node);
+        }
+    }
+
+    /// Whether all that live serve SQL, all crews are led, and replicas are where they belong.
+    fn is_whole(&self) -> bool {
+        let world = &self.world;
+        self.nodes().all(|node| world.layers(node).is_some() || world.is_dead(node))
+            && world.captains().into_iter().all(|captain| world.serving_for(captain).len() == 1)
+            && world.to_mend().is_none()
+    }
+
+    /// In a cluster that is whole again, a node dies while it commits, and does not come back to clear up. No new transactions begin.
+    async fn last_death(&self) -> Result<(), String> {
+        let (world, rng) = (&self.world, SimRng::stream(self.plan.seed, "last death"));
+        // A disk that was slow may hang in a sync still, and its node be as good as dead: a restart ends that.
+        for event in self.plan.events.iter().flatten() {
+            if let Misfortune::SlowDisk { sync_ms } = event.what
+                && event.at_ms + event.for_ms + sync_ms * SLOWEST_SYNC > self.plan.ms
+                && world.is_started(event.node)
+            {
+                world.crash(event.node);
+            }
+        }
+        let begun = world.now_ms();
+        while !self.is_whole() {
+            if world.now_ms() > begun + PEACE_MS {
+                // Peace will say why.
+                return Ok(());
+            }
+            self.tend().await;
+        }
+        let living: Vec<usize> = self.nodes().filter(|node| !world.is_dead(*node)).collect();
+        let dead = || living.iter().copied().find(|node| !world.is_started(*node));
+        world.ambush.lay(Some((Blow::CoordinatorDies, *rng.choose(&ambush::STEPS))));
+        let laid = world.now_ms();
+        while dead().is_none() && world.now_ms() < laid + LAST_AMBUSH_MS {
+            world.sleep(1).await;
+        }
+        world.ambush.lay(None);
+        let (victim, died) = (dead().unwrap_or_else(|| *rng.choose(&living)), world.now_ms());
+        world.outside.trace.note("nemesis", || format!("node {} stays dead", victim + 1));
+        world.send_away(victim, died + CLEARED_MS + PEACE_MS);
+        self.stop.store(true, Ordering::SeqCst);
+        loop {
+            self.tend().await;
+            let (clients, passed) = (self.clients.load(Ordering::SeqCst), world.now_ms() - died);
+            let left = world.unfinished().map_err(|error| error.to_string())?;
+            let is_led = |captain: &RangeId| world.leaseholder(*captain).is_some();
+            let unled = || world.captains().into_iter().find(|captain| !is_led(captain));
+            let left = left
+                .or_else(|| unled().map(|captain| format!("nobody leads the crew of {captain}")))
+                .or_else(|| (clients > 0).then(|| format!("{clients} clients wait")));
+            match left {
+                Some(left) if passed > CLEARED_MS => {
+                    return Err(format!("{passed} ms after the death of node {}, left behind: {left}", victim + 1));
+                }
+                Some(_) => {}
+                None => {
+                    self.cleared_ms.store(passed, Ordering::SeqCst);
+                    world.call_back();
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    /// All is well: everything comes to an end, and to the same end everywhere.
+    async fn peace(&self) -> Result<(), String> {
+        let world = &self.world;
+        self.stop.store(true, Ordering::SeqCst);
         let begun = world.now_ms();
         let mut indexes = BTreeMap::new();
         loop {
-            world.sleep(20).await;
-            for node in self.nodes() {
-                self.end_failed(node);
-                world.start(node);
-            }
+            self.tend().await;
             if let Some((node, reason)) = world.refused() {
                 return Err(format!("node {node} does not open: {reason}"));
             }
-            let all_serve = self.nodes().all(|node| world.layers(node).is_some() || world.is_dead(node));
-            let to_mend = world.to_mend();
             let clients = self.clients.load(Ordering::SeqCst);
-            let is_led = |captain: RangeId| world.serving_for(captain).len() == 1;
-            if all_serve && clients == 0 && world.captains().into_iter().all(is_led) && to_mend.is_none() {
+            if clients == 0 && self.is_whole() {
                 indexes = self.compare()?;
                 if Self::is_at_rest(&indexes) {
                     break;
@@ -707,7 +880,7 @@ impl Run<'_> {
                     "no peace: {clients} clients wait, {:?} serve, replicas have applied {indexes:?}, to be mended: \
                      {}",
                     world.serving(),
-                    to_mend.unwrap_or_default()
+                    world.to_mend().unwrap_or_default()
                 ));
             }
         }

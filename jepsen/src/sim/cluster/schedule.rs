@@ -3,6 +3,9 @@
 use std::fmt;
 
 use cairn_kv::sim::SimRng;
+use cairn_txn::Progress;
+
+use super::ambush::{Blow, STEPS};
 
 /// Clocks may be off from one another by so much, microseconds: less than what nodes tolerate.
 const MOST_OFF_MICROS: u64 = 70_000;
@@ -61,6 +64,17 @@ pub enum Misfortune {
     SplitApart(u64),
     /// One of the ranges that the node has is merged with the one before.
     Merge(u64),
+    /// The node is told in SQL to split at one of the workloads' places ([`crate::workload::places`]).
+    SplitAt {
+        /// Which of them.
+        place: u64,
+        /// What lies behind it is led by itself from then on.
+        apart: bool,
+    },
+    /// The node is given the lease of one of the crews.
+    Lead(u64),
+    /// The next commit over crews that takes a step, whosever it is, gets a blow.
+    Ambush(Blow, Progress),
     /// The engine flushes.
     Flush,
     /// All garbage is collected.
@@ -132,19 +146,25 @@ pub fn draw(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
     events
 }
 
-/// Where ranges are split apart, and who leads them next, in `ms` milliseconds of a cluster of `nodes`.
-pub fn draw_splits_apart(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
-    let rng = SimRng::stream(seed, "schedule of splits apart");
+/// Where ranges are split apart, who leads them next, and what befalls commits over them, in `ms` milliseconds of a cluster of `nodes`.
+/// It begins with the first `places` of the workloads.
+pub fn draw_crews(seed: u64, nodes: usize, ms: u64, places: usize) -> Vec<Event> {
+    let rng = SimRng::stream(seed, "schedule of crews");
+    let event = |at_ms, what| Event { at_ms, node: rng.below(nodes as u64) as usize, what, for_ms: 0 };
     let mut events = Vec::new();
-    let mut at_ms = 0;
+    for place in 0..places as u64 {
+        events.push(event(place * 30, Misfortune::SplitAt { place, apart: true }));
+        events.push(event(place * 30 + 100, Misfortune::Lead(place + 1)));
+    }
+    let mut at_ms = 200;
     while at_ms < ms {
-        let (node, to) = (rng.below(nodes as u64) as usize, rng.below(nodes as u64) as usize);
-        let what = if rng.one_in(2) {
-            Misfortune::SplitApart(rng.below(KEYS_TO_SPLIT_AT))
-        } else {
-            Misfortune::Cede(to)
+        let what = match rng.below(10) {
+            0 => Misfortune::SplitApart(rng.below(KEYS_TO_SPLIT_AT)),
+            1 | 2 => Misfortune::SplitAt { place: rng.below(64), apart: !rng.one_in(3) },
+            3..=5 => Misfortune::Lead(rng.below(64)),
+            _ => Misfortune::Ambush(*rng.choose(&Blow::ALL), *rng.choose(&STEPS)),
         };
-        events.push(Event { at_ms, node, what, for_ms: 0 });
+        events.push(event(at_ms, what));
         at_ms += rng.between(20, 400);
     }
     events

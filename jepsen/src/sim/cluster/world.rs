@@ -17,11 +17,13 @@ use cairn_raft::command::{RangeDescriptor, ReplicaRole, decode_descriptor, decod
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Founding, RangeId, Store, StoreConfig};
 use cairn_server::cluster::message::{Member, Peer};
-use cairn_server::cluster::replication::Keeper;
+use cairn_server::cluster::replication::{Keeper, led};
 use cairn_server::cluster::{placement, registry};
 use cairn_server::layers::{self, Layers};
 use cairn_txn::{Db, DbConfig};
 use parking_lot::Mutex;
+
+use super::ambush::Ambush;
 
 /// A node that is away for so long is replaced.
 const REPLACE_AFTER: Duration = Duration::from_millis(800);
@@ -41,6 +43,8 @@ pub struct World {
     pub sessions: AtomicU32,
     /// Crashes so far.
     pub crashes: AtomicU64,
+    /// What waits for commits over crews.
+    pub ambush: Arc<Ambush>,
     store: StoreConfig,
     db: DbConfig,
     /// The first nodes found the cluster, the others join it; where there are others, the dead are replaced.
@@ -84,6 +88,7 @@ impl World {
             outside,
             sessions: AtomicU32::new(1),
             crashes: AtomicU64::new(0),
+            ambush: Arc::default(),
             store,
             db,
             founders,
@@ -150,6 +155,7 @@ impl World {
         let store = store.map_err(|error| format!("the store does not open: {error}"))?;
         self.nodes.lock()[node].store = Some(Arc::clone(&store));
         let db = Db::open(Arc::clone(&store), self.db.clone()).await.map_err(|error| error.to_string())?;
+        self.ambush.watch(node, &db);
         db.set_contacts(
             (0..self.machines.len()).filter(|other| *other != node).map(|n| self.id(n)).collect(),
         );
@@ -217,16 +223,20 @@ impl World {
         self.leaving.lock().clear();
     }
 
-    /// The range's replicas, as the node that serves has them.
-    pub fn descriptor(&self) -> Option<Arc<RangeDescriptor>> {
-        let (node, _) = *self.serving().first()?;
-        self.store(node)?.descriptor(FIRST_RANGE)
+    /// A captain's replicas, as the node that serves has them.
+    fn descriptor(&self, captain: RangeId) -> Option<Arc<RangeDescriptor>> {
+        self.store(self.leaseholder(captain)?)?.descriptor(captain)
     }
 
     /// Whether the cluster can do without the node, and without those that are dead, whatever change is under way; and
     /// has enough others for all voters.
     pub fn can_spare(&self, node: usize) -> bool {
-        let Some(descriptor) = self.descriptor() else { return false };
+        let captains = self.captains();
+        !captains.is_empty() && captains.into_iter().all(|captain| self.crew_can_spare(captain, node))
+    }
+
+    fn crew_can_spare(&self, captain: RangeId, node: usize) -> bool {
+        let Some(descriptor) = self.descriptor(captain) else { return false };
         let stays = |id: &NodeId| *id != self.id(node) && !self.is_dead(*id as usize - 1);
         let quorum = |voters: Vec<NodeId>| voters.iter().filter(|id| stays(id)).count() > voters.len() / 2;
         let of = |roles: &[ReplicaRole]| {
@@ -312,6 +322,45 @@ impl World {
             store.serves(captain, lease, store.hlc().reading()).then_some((node, lease.sequence))
         };
         (0..self.machines.len()).filter_map(serves).collect()
+    }
+
+    /// The node that serves a captain's crew.
+    pub fn leaseholder(&self, captain: RangeId) -> Option<usize> {
+        self.serving_for(captain).first().map(|(node, _)| *node)
+    }
+
+    /// Whoever serves a captain's crew gives it to node `to`, `then` that is done; or not.
+    pub fn give_away(&self, captain: RangeId, to: usize, then: impl FnOnce() + Send + 'static) {
+        let Some(store) = self.leaseholder(captain).and_then(|node| self.store(node)) else { return };
+        let (runtime, to) = (Arc::clone(&store.env().runtime), self.id(to));
+        let cede = async move {
+            if store.cede(captain, to).await.is_ok() {
+                then();
+            }
+        };
+        runtime.spawn("cede", Box::pin(cede));
+    }
+
+    /// Something that a node which runs has of a transaction, in its memory or in its engine.
+    pub fn unfinished(&self) -> cairn_kv::Result<Option<String>> {
+        let records = local_keys::txn_records();
+        let places = [("an intent", Cf::Lock, Vec::new(), Vec::new()), ("a record", Cf::Local, records.clone(), prefix_end(&records))];
+        for (node, machine) in self.machines.iter().enumerate() {
+            let Some(layers) = self.layers(node) else { continue };
+            let in_memory = layers.db.describe_unfinished();
+            if !in_memory.is_empty() {
+                return Ok(Some(format!("node {} has {in_memory}", self.id(node))));
+            }
+            for (what, cf, start, end) in &places {
+                let mut iter = machine.engine.iter(*cf, start, end)?;
+                iter.seek_to_first();
+                if let Some((key, _)) = iter.entry() {
+                    return Ok(Some(format!("node {} has {what} at {}", self.id(node), key.escape_ascii())));
+                }
+                iter.status()?;
+            }
+        }
+        Ok(None)
     }
 
     /// The ranges whose leases stand for others, as far as any node knows of them.
@@ -429,7 +478,8 @@ async fn keep(world: Weak<World>, db: Arc<Db>) {
     let mut members = Vec::new();
     loop {
         store.env().runtime.sleep(Duration::from_millis(LOOK_MS)).await;
-        if (db.has_lease() || members.is_empty())
+        let leads = !led(&store).is_empty();
+        if (leads || members.is_empty())
             && let Ok(known) = registry::members(&db).await
         {
             members = known.into_iter().map(|member| member.peer).collect();
@@ -441,10 +491,11 @@ async fn keep(world: Weak<World>, db: Arc<Db>) {
             return;
         };
         keeper.look(&members, &reached);
-        if !db.has_lease() {
+        if !leads {
             continue;
         }
-        for peer in members.iter().filter(|peer| peer.is_leaving != leaving.contains(&peer.node)) {
+        let is_due = |peer: &&Peer| db.has_lease() && peer.is_leaving != leaving.contains(&peer.node);
+        for peer in members.iter().filter(is_due) {
             let (live, voters) = (reached.iter().copied().collect(), placement::VOTERS);
             let check = |members: &[Peer]| match peer.is_leaving {
                 true => Ok(()),
