@@ -75,7 +75,12 @@ mod tests {
 
     fn txn(at: (u64, u64), reads: &[(i64, &[i64])], appends: &[(i64, i64)]) -> Transaction {
         Transaction {
-            course: Course { invoked: at.0, answered: Some(at.1), outcome: Outcome::Committed, gateway: at.0 },
+            course: Course {
+                invoked: at.0,
+                answered: Some(at.1),
+                outcome: Outcome::Committed,
+                gateway: at.0,
+            },
             reads: reads.iter().map(|(key, list)| (*key, list.to_vec())).collect(),
             appends: appends.to_vec(),
         }

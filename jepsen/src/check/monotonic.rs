@@ -29,9 +29,16 @@ impl Counts {
     }
 
     /// A transaction that began at `floor` has committed, having `seen` the counters and `raised` one of them.
-    pub fn commit(&mut self, floor: Counters, mut seen: Counters, raised: Option<usize>) -> Result<(), String> {
+    pub fn commit(
+        &mut self,
+        floor: Counters,
+        mut seen: Counters,
+        raised: Option<usize>,
+    ) -> Result<(), String> {
         if seen.iter().zip(&floor).any(|(seen, floor)| seen < floor) {
-            return Err(format!("counters went back: they were {floor:?} before a transaction that sees {seen:?}"));
+            return Err(format!(
+                "counters went back: they were {floor:?} before a transaction that sees {seen:?}"
+            ));
         }
         self.were(seen)?;
         let Some(raised) = raised else { return Ok(()) };

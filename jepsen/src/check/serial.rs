@@ -223,7 +223,12 @@ mod tests {
 
     fn txn(at: (u64, u64), reads: &[(i64, i64)], writes: &[(i64, i64, i64)]) -> Transaction {
         Transaction {
-            course: Course { invoked: at.0, answered: Some(at.1), outcome: Outcome::Committed, gateway: at.0 },
+            course: Course {
+                invoked: at.0,
+                answered: Some(at.1),
+                outcome: Outcome::Committed,
+                gateway: at.0,
+            },
             reads: reads.to_vec(),
             writes: writes.to_vec(),
         }

@@ -89,7 +89,18 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     let is_enough = || arguments.first && totals.failed.load(Ordering::SeqCst) > 0;
     let one = |seed| one_seed(arguments, seed, &totals);
     let jobs = for_each_seed(seeds, arguments.jobs, is_enough, one);
-    let Totals { seeds, commits, unknown, crashes, leases, follower_reads, virtual_ms, failed, over_crews, cleared_ms } = totals;
+    let Totals {
+        seeds,
+        commits,
+        unknown,
+        crashes,
+        leases,
+        follower_reads,
+        virtual_ms,
+        failed,
+        over_crews,
+        cleared_ms,
+    } = totals;
     let (seeds, failed, elapsed) = (seeds.into_inner(), failed.into_inner(), started.elapsed().as_secs_f64());
     let virtual_seconds = virtual_ms.into_inner() as f64 / 1e3;
     println!(

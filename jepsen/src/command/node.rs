@@ -120,5 +120,6 @@ fn status(store: Option<&Arc<Store>>) -> Status {
     let voters = descriptor.map_or(0, |descriptor| {
         descriptor.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count()
     });
-    Status { node: store.identity().store, has_lease: store.lease(FIRST_RANGE).is_some(), voters }
+    let has_lease = store.ranges().captains().iter().any(|captain| store.lease(*captain).is_some());
+    Status { node: store.identity().store, has_lease, voters }
 }

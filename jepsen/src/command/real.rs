@@ -14,6 +14,9 @@ pub struct Arguments {
     /// Nodes of the cluster.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
+    /// All ranges go by one lease. Otherwise, in a cluster, tables are split apart and led by different nodes.
+    #[arg(long)]
+    together: bool,
     /// Faults, one after the other.
     #[arg(long, default_value_t = 20)]
     faults: usize,
@@ -35,7 +38,7 @@ pub struct Arguments {
     /// What faults and statements are chosen by.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// No clients but the open-loop probe, and every fault at the leaseholder: a measurement.
+    /// No clients but the open-loop probe, and every fault at a leaseholder: a measurement.
     #[arg(long)]
     probe_only: bool,
     /// Between two writes of the probe through a node.
@@ -53,6 +56,7 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> ExitCode {
     let plan = Plan {
         nodes: arguments.nodes,
+        apart: !arguments.together && arguments.nodes > 1,
         faults: arguments.faults,
         kinds: arguments.kinds.clone(),
         workloads: if arguments.probe_only { Vec::new() } else { arguments.workloads.clone() },

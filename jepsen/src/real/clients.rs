@@ -10,7 +10,7 @@ use cairn_kv::sim::SimRng;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::history::Recorder;
+use crate::history::{RealTime, Recorder};
 use crate::workload::{self, Context, Workload, register};
 
 use super::connection::Connection;
@@ -41,8 +41,10 @@ pub struct Part {
 
 impl Part {
     /// One without a history.
-    pub fn new(workload: Workload) -> Part {
-        Part { workload, recorder: Arc::new(Recorder::new(|| true)) }
+    pub fn new(workload: Workload, real_time: RealTime) -> Part {
+        let recorder = Recorder::new(|| true);
+        recorder.invoke(|histories| histories.real_time = real_time);
+        Part { workload, recorder: Arc::new(recorder) }
     }
 
     /// What its clients were told.

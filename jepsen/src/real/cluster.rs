@@ -214,9 +214,10 @@ impl Cluster {
         statuses
     }
 
-    /// The node that has the lease, as far as it knows.
-    pub async fn leaseholder(&mut self) -> Option<usize> {
-        self.statuses().await.iter().position(|status| status.is_some_and(|status| status.has_lease))
+    /// The nodes that have a lease, as far as they know.
+    pub async fn leaseholders(&mut self) -> Vec<usize> {
+        let statuses = self.statuses().await;
+        (0..statuses.len()).filter(|node| statuses[*node].is_some_and(|status| status.has_lease)).collect()
     }
 
     async fn ask(&mut self, index: usize, order: Order) -> Option<String> {

@@ -6,6 +6,8 @@ use std::time::Duration;
 use cairn_server::node::Hooks;
 use clap::ValueEnum;
 
+use super::probe::Answers;
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Kind {
@@ -72,7 +74,7 @@ pub struct Incident {
     pub kind: Kind,
     /// The node it was brought over; none: all.
     pub victim: Option<usize>,
-    /// Whether the victim had the lease.
+    /// Whether the victim had a lease.
     pub had_lease: bool,
     /// When, since the run began.
     pub began: Duration,
@@ -83,12 +85,12 @@ pub struct Incident {
 }
 
 impl Incident {
-    /// The longest time between two answers to writes through a node that was not its victim. `answers`: when
-    /// writes through each node were acknowledged, in order. With nobody else it is the victim's.
-    pub fn gap(&self, answers: &[Vec<Duration>]) -> Option<Duration> {
+    /// The longest time between two answers in one lane through a node that was not its victim, given the `answers` of each
+    /// node. With nobody else it is the victim's.
+    pub fn gap(&self, answers: &[Answers]) -> Option<Duration> {
         let others =
             answers.iter().enumerate().filter(|(node, _)| self.victim != Some(*node) || answers.len() == 1);
-        others.map(|(_, answers)| gap(answers, self.began, self.ended)).max()
+        others.flat_map(|(_, lanes)| lanes).map(|answers| gap(answers, self.began, self.ended)).max()
     }
 }
 
@@ -120,11 +122,13 @@ mod tests {
     #[test]
     fn a_gap_begins_before_the_fault_and_is_that_of_the_survivor_worst_off() {
         let answers = [ms(&[900]), ms(&[10, 990, 1490, 2000, 2500, 3000]), ms(&[995, 1500, 2240, 2980])];
+        let answers = answers.map(|lane| vec![lane]);
         let gap = |victim| incident(victim).gap(&answers).map(|gap| gap.as_millis());
         assert_eq!(gap(Some(0)), Some(740));
         assert_eq!(gap(Some(1)), Some(2100), "from 900 on nothing was answered through the first");
         assert_eq!(gap(None), Some(2100));
         assert_eq!(incident(Some(0)).gap(&answers[..1]).map(|gap| gap.as_millis()), Some(2100));
-        assert_eq!(incident(Some(0)).gap(&[ms(&[]), ms(&[])]).map(|gap| gap.as_millis()), Some(2000));
+        let one_lane_stands = [vec![], vec![ms(&[1000, 2000, 3000]), ms(&[])]];
+        assert_eq!(incident(Some(0)).gap(&one_lane_stands).map(|gap| gap.as_millis()), Some(2000));
     }
 }

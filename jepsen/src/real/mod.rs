@@ -5,7 +5,7 @@
 //! so a disk hangs, a clock is off and a link is cut without root and without network namespaces. The rest is done
 //! from outside, by signals ([`cluster`]). A [`nemesis`] brings one [`fault`] after the other while clients run the
 //! workloads over sockets ([`clients`], [`connection`]) and a [`probe`] writes at a fixed rate through every node,
-//! whatever is answered. At the end everything is healed and checked ([`run`]); the [`timeline`] tells what was when.
+//! whatever is answered, and [`ranges`] are split and their leases moved. At the end everything is healed and checked ([`run`]); the [`timeline`] tells what was when.
 
 pub mod clients;
 pub mod cluster;
@@ -14,6 +14,7 @@ pub mod fault;
 pub mod nemesis;
 pub mod order;
 pub mod probe;
+pub mod ranges;
 pub mod run;
 pub mod seams;
 pub mod timeline;

@@ -36,7 +36,7 @@ pub struct Nemesis<'a> {
     pub rng: SimRng,
     /// What it chooses from.
     pub kinds: Vec<Kind>,
-    /// Whether the victim is always the leaseholder, and else two times in three.
+    /// Whether the victim is always a leaseholder, and else two times in three.
     pub only_leaseholder: bool,
 }
 
@@ -64,7 +64,7 @@ impl Nemesis<'_> {
                 healed: Duration::ZERO,
                 ended: Duration::ZERO,
             };
-            let lease = if had_lease { ", which has the lease" } else { "" };
+            let lease = if had_lease { ", which has a lease" } else { "" };
             self.timeline.note(&format!("{kind}: node {}{lease}", victim + 1));
             result = self.bring_one(kind, victim).await;
             if result.is_ok() {
@@ -85,14 +85,12 @@ impl Nemesis<'_> {
     }
 
     async fn victim(&mut self) -> (usize, bool) {
-        let leaseholder = self.cluster.leaseholder().await;
-        match leaseholder {
-            Some(node) if self.only_leaseholder || !self.rng.one_in(3) => (node, true),
-            _ => {
-                let node = self.rng.below(self.cluster.places().len() as u64) as usize;
-                (node, leaseholder == Some(node))
-            }
+        let leaseholders = self.cluster.leaseholders().await;
+        if !leaseholders.is_empty() && (self.only_leaseholder || !self.rng.one_in(3)) {
+            return (*self.rng.choose(&leaseholders), true);
         }
+        let node = self.rng.below(self.cluster.places().len() as u64) as usize;
+        (node, leaseholders.contains(&node))
     }
 
     async fn bring_one(&mut self, kind: Kind, victim: usize) -> Result<(), String> {

@@ -91,7 +91,7 @@ impl FromStr for Order {
 pub struct Status {
     /// Its number in the cluster, 0 before it has one.
     pub node: NodeId,
-    /// Whether it has the lease of the range.
+    /// Whether it has the lease of any crew.
     pub has_lease: bool,
     /// Voters of the range, as far as it knows; 0 where it knows of none.
     pub voters: usize,

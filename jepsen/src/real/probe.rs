@@ -2,7 +2,8 @@
 //! answered measures outages; what it finds at the end shows that no acknowledged write is lost and none is
 //! there twice.
 //!
-//! Its table has no key, so that a write that took effect twice shows.
+//! Its tables have no key, so that a write that took effect twice shows. Each is one crew's. In other crews it has no rows: it reads a
+//! key of each, which nobody writes. Every table that it writes or reads is a *lane*, whose outages are measured by themselves.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,10 +21,37 @@ use crate::history::Outcome;
 
 use super::cluster;
 use super::connection::{self, Connection};
+use super::ranges;
 use super::timeline::Timeline;
 
-/// The table.
-pub const CREATE: &str = "CREATE TABLE probe (k bigint NOT NULL)";
+/// When something was answered through one node, for each lane, in order.
+pub type Answers = Vec<Vec<Duration>>;
+
+/// What a probe asks for, in turns.
+#[derive(Clone, Debug)]
+pub struct Lanes {
+    /// Its own tables: the first lies with the catalog, each other one is led by another node at first.
+    pub written: usize,
+    /// Tables behind whose last row it reads.
+    pub read: Vec<&'static str>,
+}
+
+impl Lanes {
+    /// Creates the tables.
+    pub async fn set_up(&self, connection: &mut Connection) -> Result<(), Failure> {
+        for lane in 0..self.written {
+            connection.run(&format!("CREATE TABLE {} (k bigint NOT NULL)", table(lane))).await?;
+            if lane > 0 {
+                ranges::lead_apart(connection, &table(lane), lane).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn table(lane: usize) -> String {
+    format!("probe_{lane}")
+}
 
 /// Connections to each node: an answer that is late delays only what is behind it on its connection.
 const CONNECTIONS: usize = 8;
@@ -45,6 +73,7 @@ pub struct Probe {
 
 struct Shared {
     timeline: Arc<Timeline>,
+    lanes: Lanes,
     writes: Mutex<Writes>,
     /// Answers of each node.
     answered: Vec<watch::Sender<u64>>,
@@ -54,8 +83,8 @@ struct Shared {
 #[derive(Default)]
 struct Writes {
     outcomes: Vec<Outcome>,
-    /// When writes through each node were acknowledged.
-    answers: Vec<Vec<Duration>>,
+    /// Of each node.
+    answers: Vec<Answers>,
     /// Answers that no client expects.
     broken: Vec<String>,
 }
@@ -72,11 +101,13 @@ pub struct Tally {
 }
 
 impl Probe {
-    /// Writes through each of `nodes` every `period`.
-    pub fn start(nodes: &[SocketAddr], period: Duration, timeline: Arc<Timeline>) -> Probe {
+    /// Writes in one lane, and reads in one, through each of `nodes` every `period`.
+    pub fn start(nodes: &[SocketAddr], lanes: Lanes, period: Duration, timeline: Arc<Timeline>) -> Probe {
+        let answers = vec![vec![Vec::new(); lanes.written + lanes.read.len()]; nodes.len()];
         let shared = Arc::new(Shared {
             timeline,
-            writes: Mutex::new(Writes { answers: vec![Vec::new(); nodes.len()], ..Writes::default() }),
+            lanes,
+            writes: Mutex::new(Writes { answers, ..Writes::default() }),
             answered: nodes.iter().map(|_| watch::Sender::new(0)).collect(),
         });
         let mut tasks = JoinSet::new();
@@ -97,18 +128,20 @@ impl Probe {
         answers.changed().await.expect("the sender lives as long as this");
     }
 
-    /// Ends it; when writes through each node were acknowledged.
-    pub async fn stop(&mut self) -> Vec<Vec<Duration>> {
+    /// Ends it; when it was answered through each node.
+    pub async fn stop(&mut self) -> Vec<Answers> {
         // What has been sent may still be answered.
         sleep(PAUSE).await;
         self.tasks.shutdown().await;
         self.shared.writes.lock().answers.clone()
     }
 
-    /// Compares the table with what was acknowledged.
+    /// Compares the tables with what was acknowledged.
     pub async fn check(&self, connection: &mut Connection) -> Result<Tally, String> {
-        let rows = connection.run("SELECT k FROM probe ORDER BY k").await;
-        let (rows, _) = rows.map_err(|failure| format!("the table cannot be read: {failure}"))?;
+        let all: Vec<String> =
+            (0..self.shared.lanes.written).map(|lane| format!("SELECT k FROM {}", table(lane))).collect();
+        let rows = connection.run(&all.join(" UNION ALL ")).await;
+        let (rows, _) = rows.map_err(|failure| format!("the tables cannot be read: {failure}"))?;
         let mut found: BTreeMap<usize, u32> = BTreeMap::new();
         for row in rows {
             let key = match &row[..] {
@@ -171,7 +204,7 @@ async fn pump(shared: Arc<Shared>, node: usize, slots: Arc<[Slot]>, period: Dura
     // The rate holds also when this task was late.
     due.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let mut sent = JoinSet::new();
-    for turn in 0.. {
+    for turn in 0_usize.. {
         due.tick().await;
         while sent.try_join_next().is_some() {}
         let client = slots[turn % CONNECTIONS].lock().clone();
@@ -184,12 +217,23 @@ async fn pump(shared: Arc<Shared>, node: usize, slots: Arc<[Slot]>, period: Dura
         };
         writes.outcomes.push(Outcome::Unknown);
         drop(writes);
-        sent.spawn(write(Arc::clone(&shared), node, client, key));
+        sent.spawn(write(Arc::clone(&shared), (node, turn % shared.lanes.written), Arc::clone(&client), key));
+        if let Some(lane) = turn.checked_rem(shared.lanes.read.len()) {
+            sent.spawn(read(Arc::clone(&shared), (node, lane), client));
+        }
     }
 }
 
-async fn write(shared: Arc<Shared>, node: usize, client: Arc<Client>, key: usize) {
-    let sql = format!("INSERT INTO probe VALUES ({key})");
+async fn read(shared: Arc<Shared>, (node, lane): (usize, usize), client: Arc<Client>) {
+    let sql = format!("SELECT k FROM {} WHERE k = {}", shared.lanes.read[lane], i64::MAX);
+    if let Ok(Ok(_)) = timeout(DEADLINE, client.simple_query(&sql)).await {
+        let mut writes = shared.writes.lock();
+        writes.answers[node][shared.lanes.written + lane].push(shared.timeline.now());
+    }
+}
+
+async fn write(shared: Arc<Shared>, (node, lane): (usize, usize), client: Arc<Client>, key: usize) {
+    let sql = format!("INSERT INTO {} VALUES ({key})", table(lane));
     let Ok(answer) = timeout(DEADLINE, client.simple_query(&sql)).await else { return };
     let failure = answer.err().map(|error| connection::failure(&error, &sql, false));
     drop(client);
@@ -198,7 +242,7 @@ async fn write(shared: Arc<Shared>, node: usize, client: Arc<Client>, key: usize
         None => {
             writes.outcomes[key] = Outcome::Committed;
             // Under the lock, so that they stand in order.
-            writes.answers[node].push(shared.timeline.now());
+            writes.answers[node][lane].push(shared.timeline.now());
             drop(writes);
             shared.answered[node].send_modify(|count| *count += 1);
         }

@@ -11,14 +11,16 @@ use cairn_kv::sim::SimRng;
 use cairn_server::seams::TokioRuntime;
 use tokio::time::{Instant, sleep};
 
-use crate::workload::{self, Workload};
+use crate::history::RealTime;
+use crate::workload::{self, Place, Workload};
 
 use super::clients::{Clients, Part};
 use super::cluster::{Cluster, RECOVERY};
 use super::connection::Connection;
 use super::fault::{Incident, Kind, Plant};
 use super::nemesis::Nemesis;
-use super::probe::{self, Probe};
+use super::probe::{Answers, Lanes, Probe};
+use super::ranges::Splitter;
 use super::timeline::{self, Timeline};
 
 /// What is asked of a run.
@@ -26,6 +28,8 @@ use super::timeline::{self, Timeline};
 pub struct Plan {
     /// Nodes.
     pub nodes: usize,
+    /// Tables are split apart, and led by different nodes.
+    pub apart: bool,
     /// Faults, one after the other.
     pub faults: usize,
     /// Of these kinds.
@@ -79,12 +83,17 @@ pub async fn run(plan: &Plan) -> Result<Report, String> {
     let mut cluster = Cluster::start(plan.nodes, &plan.out, plan.plant).await?;
     timeline.note("all nodes serve");
     let nodes: Vec<SocketAddr> = cluster.places().iter().map(|place| place.sql).collect();
-    set_up(plan, nodes[0]).await?;
+    let lanes = lanes(plan);
+    set_up(plan, &lanes, nodes[0]).await?;
     timeline.note("tables are made");
 
-    let parts: Vec<Part> = plan.workloads.iter().copied().map(Part::new).collect();
-    let mut probe = Probe::start(&nodes, plan.probe_period, Arc::clone(&timeline));
+    let real_time = if plan.apart { RealTime::WhereShared } else { RealTime::Everywhere };
+    let parts: Vec<Part> = plan.workloads.iter().map(|workload| Part::new(*workload, real_time)).collect();
+    let mut probe = Probe::start(&nodes, lanes, plan.probe_period, Arc::clone(&timeline));
     let clients = Clients::start(&parts, &nodes, &rng, &runtime, &timeline);
+    let splitter = (!parts.is_empty()).then(|| {
+        Splitter::start(&plan.workloads, plan.apart, &nodes, SimRng::new(rng.draw()), Arc::clone(&timeline))
+    });
     let mut nemesis = Nemesis {
         cluster: &mut cluster,
         probe: &probe,
@@ -102,6 +111,9 @@ pub async fn run(plan: &Plan) -> Result<Report, String> {
     timeline.note("clients have ended");
 
     let mut verdicts = vec![("recovery".into(), recovered.map(|()| format!("{} faults", incidents.len())))];
+    if let Some(splitter) = splitter {
+        verdicts.push(("ranges".into(), splitter.stop().await));
+    }
     match connect(&nodes).await {
         Ok(mut connection) => {
             let tally = probe.check(&mut connection).await;
@@ -136,10 +148,19 @@ pub async fn run(plan: &Plan) -> Result<Report, String> {
     Ok(report)
 }
 
-async fn set_up(plan: &Plan, node: SocketAddr) -> Result<(), String> {
+/// One for each crew that there will be.
+fn lanes(plan: &Plan) -> Lanes {
+    if !plan.apart {
+        return Lanes { written: 1, read: Vec::new() };
+    }
+    let table = |(Place::Rows(table, _) | Place::Index(table, _)): Place| table;
+    Lanes { written: plan.nodes, read: workload::places(&plan.workloads).0.into_iter().map(table).collect() }
+}
+
+async fn set_up(plan: &Plan, lanes: &Lanes, node: SocketAddr) -> Result<(), String> {
     let mut connection = Connection::open(node).await?;
-    let created = connection.run(probe::CREATE).await;
-    created.map_err(|failure| format!("the probe's table: {failure}"))?;
+    let created = lanes.set_up(&mut connection).await;
+    created.map_err(|failure| format!("the probe's tables: {failure}"))?;
     if plan.workloads.is_empty() {
         return Ok(());
     }
@@ -160,7 +181,7 @@ async fn connect(nodes: &[SocketAddr]) -> Result<Connection, String> {
     }
 }
 
-fn judge(incidents: &[Incident], answers: &[Vec<Duration>], longest: Duration) -> Result<String, String> {
+fn judge(incidents: &[Incident], answers: &[Answers], longest: Duration) -> Result<String, String> {
     let gaps = incidents.iter().filter_map(|incident| Some((incident.gap(answers)?, incident)));
     match gaps.max_by_key(|(gap, _)| *gap) {
         Some((gap, incident)) if gap > longest => Err(format!(

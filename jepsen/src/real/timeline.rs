@@ -10,6 +10,7 @@ use plotters::prelude::*;
 use tokio::time::Instant;
 
 use super::fault::Incident;
+use super::probe::Answers;
 
 /// Lines with the time since the run began. Each is printed as it comes.
 pub struct Timeline {
@@ -47,15 +48,15 @@ impl Timeline {
 const PIXELS_A_SECOND: f64 = 24.0;
 const BIN: Duration = Duration::from_millis(100);
 
-/// Draws the writes acknowledged in every tenth of a second through each node, and the faults behind them.
+/// Draws the probe's answers in every tenth of a second through each node, and the faults behind them.
 pub fn draw(
     path: &Path,
-    answers: &[Vec<Duration>],
+    answers: &[Answers],
     incidents: &[Incident],
     end: Duration,
 ) -> Result<(), Box<dyn Error>> {
     let bins = (end.as_millis() / BIN.as_millis()) as usize + 1;
-    let counts: Vec<Vec<u32>> = answers.iter().map(|answers| count(answers, bins)).collect();
+    let counts: Vec<Vec<u32>> = answers.iter().map(|answers| count(&answers.concat(), bins)).collect();
     let most = counts.iter().flatten().copied().max().unwrap_or(0).max(1);
     let width = (end.as_secs_f64() * PIXELS_A_SECOND).clamp(800.0, 30_000.0) as u32;
     let height = 60 + 150 * answers.len() as u32;
@@ -66,10 +67,7 @@ pub fn draw(
             .margin(8)
             .x_label_area_size(24)
             .y_label_area_size(40)
-            .caption(
-                format!("node {}: writes acknowledged in {} ms", index + 1, BIN.as_millis()),
-                ("sans-serif", 12),
-            )
+            .caption(format!("node {}: answers in {} ms", index + 1, BIN.as_millis()), ("sans-serif", 12))
             .build_cartesian_2d(0.0..end.as_secs_f64(), 0u32..most + most / 4 + 1)?;
         chart.configure_mesh().disable_mesh().x_labels(bins / 20 + 2).y_labels(4).draw()?;
         for incident in incidents {
@@ -101,7 +99,7 @@ fn count(answers: &[Duration], bins: usize) -> Vec<u32> {
 }
 
 /// One line for each incident, then median and longest gap of each kind of fault.
-pub fn gaps(incidents: &[Incident], answers: &[Vec<Duration>]) -> String {
+pub fn gaps(incidents: &[Incident], answers: &[Answers]) -> String {
     let mut text = String::from("   at, s  fault      node   longest gap through the others, ms\n");
     for incident in incidents {
         let victim = incident.victim.map_or_else(|| "all".into(), |victim| (victim + 1).to_string());
@@ -110,7 +108,7 @@ pub fn gaps(incidents: &[Incident], answers: &[Vec<Duration>]) -> String {
         let role = if incident.had_lease { "*" } else { "" };
         let _ = writeln!(text, "{at:8.1}  {kind:9}  {victim:>3}{role:1}   {gap}");
     }
-    text.push_str("(* it had the lease)\n\nfault      times   median gap, ms   longest gap, ms\n");
+    text.push_str("(* it had a lease)\n\nfault      times   median gap, ms   longest gap, ms\n");
     let mut kinds: Vec<_> = incidents.iter().map(|incident| incident.kind).collect();
     kinds.sort_unstable();
     kinds.dedup();

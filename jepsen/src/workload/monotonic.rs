@@ -42,7 +42,8 @@ async fn transaction<C: Client>(
     let mut seen = Counters::default();
     client.begin().await?;
     for counter in (first..seen.len()).chain(0..first) {
-        let found = client.execute(&Op::Get { table: TABLE, key: counter as i64, lock: false }).await?.value();
+        let found =
+            client.execute(&Op::Get { table: TABLE, key: counter as i64, lock: false }).await?.value();
         seen[counter] = found.ok_or_else(|| Failure::Broken(format!("counter {counter} is gone")))?;
     }
     if let Some(counter) = raised {

@@ -49,7 +49,9 @@ async fn transaction<C: Client>(client: &mut C, context: &Context) -> Result<(),
         let sql = match rng.below(9) {
             0 | 1 => format!("INSERT INTO names VALUES ({owner}, {name})"),
             2 => format!("INSERT INTO names VALUES ({owner}, {name}) ON CONFLICT (v) DO NOTHING"),
-            3 => format!("INSERT INTO names VALUES ({owner}, {name}) ON CONFLICT (v) DO UPDATE SET k = {owner}"),
+            3 => format!(
+                "INSERT INTO names VALUES ({owner}, {name}) ON CONFLICT (v) DO UPDATE SET k = {owner}"
+            ),
             4 => format!("UPDATE names SET v = {other} WHERE v = {name}"),
             5 => format!("UPDATE names SET k = {owner} WHERE v = {name}"),
             _ => format!("DELETE FROM names WHERE v = {name}"),

@@ -30,7 +30,13 @@ fn plan(seed: u64, workload: Workload, blows: &[(Blow, Progress)], every_ms: u64
         events.push(event(ms, 0, Misfortune::Ambush(*blow, *step)));
         ms += every_ms;
     }
-    Plan { ms, events: Some(events), clients: vec![workload; 4], parallel_commit: false, ..Plan::apart(seed, 3) }
+    Plan {
+        ms,
+        events: Some(events),
+        clients: vec![workload; 4],
+        parallel_commit: false,
+        ..Plan::apart(seed, 3)
+    }
 }
 
 fn is_whole_or_nothing_whatever_strikes_behind_any_step(parallel_commit: bool) {
@@ -61,7 +67,10 @@ fn is_found(plant: Plant, plan: impl Fn(u64) -> Plan, words: &[&str]) {
     let fails = |seed| Some((seed, run(&Plan { plant: Some(plant), ..plan(seed) }).failure?));
     let (seed, failure) = (1..=80).find_map(fails).unwrap_or_else(|| panic!("{plant:?} is not found"));
     println!("{plant:?}: seed {seed}: {failure}");
-    assert!(words.iter().any(|word| failure.contains(word)), "{plant:?} is found by another check: {failure}");
+    assert!(
+        words.iter().any(|word| failure.contains(word)),
+        "{plant:?} is found by another check: {failure}"
+    );
 }
 
 /// What the bank says of half a transfer.

@@ -161,7 +161,9 @@ impl Ambush {
         world.outside.trace.note("nemesis", || format!("{blow:?}: node {}, crews {captains:?}", victim + 1));
         match blow.0 {
             Blow::CoordinatorDies | Blow::AnchorDies | Blow::OtherDies => world.crash(victim),
-            Blow::AnyDiesSoon => world.machines[victim].env.crash_after_polls(rng.between(1, POLLS_OF_A_STEP)),
+            Blow::AnyDiesSoon => {
+                world.machines[victim].env.crash_after_polls(rng.between(1, POLLS_OF_A_STEP))
+            }
             Blow::AnchorMoves | Blow::OtherMoves => {
                 let nodes = world.machines.len();
                 let to = (victim + 1 + rng.below(nodes as u64 - 1) as usize) % nodes;

@@ -166,7 +166,8 @@ impl Plan {
         let mut all = <Workload as clap::ValueEnum>::value_variants().to_vec();
         all.retain(|workload| *workload != Workload::Load);
         // One of them commits over crews all the time.
-        let crossing = [Workload::Bank, Workload::Append, Workload::Set, Workload::Unique, Workload::Committed];
+        let crossing =
+            [Workload::Bank, Workload::Append, Workload::Set, Workload::Unique, Workload::Committed];
         let rng = SimRng::stream(seed, "workloads");
         let workloads = [*rng.choose(&crossing), all[seed as usize % all.len()], *rng.choose(&all)];
         let parallel_commit = !rng.one_in(3);
@@ -216,7 +217,12 @@ pub fn run(plan: &Plan) -> Report {
             events.extend(schedule::draw_departures(plan.seed, nodes, plan.ms));
         }
         if plan.apart {
-            events.extend(schedule::draw_crews(plan.seed, nodes, plan.ms, workload::places(&plan.clients).0.len()));
+            events.extend(schedule::draw_crews(
+                plan.seed,
+                nodes,
+                plan.ms,
+                workload::places(&plan.clients).0.len(),
+            ));
         }
         if plan.resizes {
             events.extend(schedule::draw_merges(plan.seed, nodes, plan.ms));
@@ -845,7 +851,10 @@ impl Run<'_> {
                 .or_else(|| (clients > 0).then(|| format!("{clients} clients wait")));
             match left {
                 Some(left) if passed > CLEARED_MS => {
-                    return Err(format!("{passed} ms after the death of node {}, left behind: {left}", victim + 1));
+                    return Err(format!(
+                        "{passed} ms after the death of node {}, left behind: {left}",
+                        victim + 1
+                    ));
                 }
                 Some(_) => {}
                 None => {

@@ -344,7 +344,10 @@ impl World {
     /// Something that a node which runs has of a transaction, in its memory or in its engine.
     pub fn unfinished(&self) -> cairn_kv::Result<Option<String>> {
         let records = local_keys::txn_records();
-        let places = [("an intent", Cf::Lock, Vec::new(), Vec::new()), ("a record", Cf::Local, records.clone(), prefix_end(&records))];
+        let places = [
+            ("an intent", Cf::Lock, Vec::new(), Vec::new()),
+            ("a record", Cf::Local, records.clone(), prefix_end(&records)),
+        ];
         for (node, machine) in self.machines.iter().enumerate() {
             let Some(layers) = self.layers(node) else { continue };
             let in_memory = layers.db.describe_unfinished();
