@@ -54,6 +54,7 @@ impl Layers {
 pub fn db_config() -> DbConfig {
     DbConfig {
         objects: SqlNode::objects(),
+        catalog_locks: Some(SqlNode::catalog_locks()),
         watched: Some(SqlNode::watched()),
         followed: Some(SqlNode::followed()),
         turn_micros: 500_000,

@@ -3,7 +3,7 @@
 //! A **crew** is a set of ranges that go by one lease, that of their *captain* ([`cairn_raft::Store::split_apart`]). Each crew has one
 //! leaseholder, which knows of the locks, latches and reads of its keys and of no others. There is one crew, with all keys, whose
 //! captain is the first range, until ranges are split apart; then a transaction may have to do with several leaseholders
-//! ([`crate::gateway::sides`]). What belongs to no range, as locks on objects, is the first crew's.
+//! ([`crate::gateway::sides`]). What belongs to no range is the first crew's, save locks on objects of the catalog ([`crate::gateway::catalog`]).
 //!
 //! Every node has replicas of all ranges, so its own descriptors say which crew has a key. They may be late: then the leaseholder that is
 //! asked refuses, as it knows its keys for certain ([`crate::leaseholder::keys`]), and the transaction runs again.
@@ -69,6 +69,12 @@ impl Crew {
             Target::Local(leaseholder) => Some(leaseholder),
             Target::Remote(_) => None,
         }
+    }
+
+    /// The newest watch of its leaseholder that the gateway of this `node` has heard of.
+    pub(crate) fn watch(&self, node: NodeId) -> Watch {
+        let here = self.leaseholder().map(|leaseholder| leaseholder.watched.watch(node));
+        self.link.watch().max(here.unwrap_or_default())
     }
 
     /// Requests go to `target` from now on.

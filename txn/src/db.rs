@@ -10,11 +10,12 @@ use cairn_kv::effects::Load;
 use cairn_kv::seam::BoxFuture;
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{RangeId, Store};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::crews::{Crew, parts_of};
+use crate::gateway::catalog::Covered;
 use crate::gateway::progress::Onlooker;
 use crate::gateway::remote::{Hints, RemoteLeaseholder, RemoteSession, refusal};
 use crate::gateway::turns::Turns;
@@ -51,6 +52,9 @@ pub struct DbConfig {
     /// Keys from this one on are only locked, and stand for objects rather than rows: whoever wants one waits also for those
     /// who have asked for it before.
     pub objects: Bytes,
+    /// A span of those that stand for objects of the catalog: where there are several crews, each has their locks
+    /// ([`crate::gateway::catalog`]).
+    pub catalog_locks: Option<(Bytes, Bytes)>,
     /// A span of keys of which gateways want to know whether others have changed it ([`Watch`]); an empty end: no
     /// bound.
     pub watched: Option<(Bytes, Bytes)>,
@@ -132,6 +136,8 @@ pub struct Faults {
     pub answer_undecided: bool,
     /// A snapshot that was drawn at one crew's leaseholder is read at any other, whatever its clock shows.
     pub one_clock: bool,
+    /// Other crews than the first one are not told of a commit into the watched span.
+    pub unwarned_crews: bool,
     /// Of a commit over several crews, whoever has lost its coordinator takes it for aborted, without having asked.
     pub abort_unasked: bool,
     /// The same for committed.
@@ -150,6 +156,7 @@ impl Default for DbConfig {
             max_buffer_bytes: (4 << 20) - (64 << 10),
             max_locks: 65_536,
             objects: Bytes::new(),
+            catalog_locks: None,
             watched: None,
             followed: None,
             far_rows: 64,
@@ -177,6 +184,8 @@ pub struct Db {
     pub(crate) others: RwLock<BTreeMap<RangeId, Arc<Crew>>>,
     /// There are some. Set before a leaseholder without all keys is asked for anything.
     pub(crate) is_apart: AtomicBool,
+    /// What is known of their watches.
+    pub(crate) covered: Mutex<Covered>,
     resumed: AtomicU64,
     pub(crate) turns: Arc<Turns>,
     /// Answers questions of other nodes.
@@ -245,6 +254,7 @@ impl Db {
             first: Crew::new(link),
             others: RwLock::default(),
             is_apart: AtomicBool::new(false),
+            covered: Mutex::default(),
             resumed: AtomicU64::new(0),
             turns: Arc::default(),
             answers: OnceLock::new(),
@@ -443,8 +453,8 @@ impl Db {
         })
     }
 
-    /// What other gateways have committed into the watched span by now; what is in flight is waited for.
-    pub async fn ask_watch(&self) -> Result<Watch, TxnError> {
+    /// The first crew's watch, once nothing is in flight there.
+    pub(crate) async fn ask_first_for_watch(&self) -> Result<Watch, TxnError> {
         self.first.link.await_strays().await?;
         if let Target::Local(leaseholder) = self.target() {
             match leaseholder.ask_watch(self.node).await {
@@ -562,9 +572,23 @@ impl Db {
 
     /// All locks in memory, held or waited for, wherever the leaseholder is.
     pub async fn all_locks(&self, cancel: &CancelToken) -> Result<Vec<LockEntry>, TxnError> {
-        let mut all = Vec::new();
+        let mut tables = self.lock_tables(cancel).await?.into_iter();
+        let mut all = tables.next().unwrap_or_default();
+        if self.is_apart() {
+            // Who has a strong lock anywhere has it at the first crew.
+            all.extend(
+                tables.flatten().filter(|lock| !lock.granted || !self.is_strong(&lock.key, lock.strength)),
+            );
+            all.sort_by(|a, b| (&a.key, !a.granted).cmp(&(&b.key, !b.granted)));
+        }
+        Ok(all)
+    }
+
+    /// The same of each crew by itself, the first one first.
+    pub(crate) async fn lock_tables(&self, cancel: &CancelToken) -> Result<Vec<Vec<LockEntry>>, TxnError> {
+        let mut tables = Vec::new();
         for crew in self.crews() {
-            let mut locks = match crew.target() {
+            tables.push(match crew.target() {
                 Target::Local(leaseholder) => leaseholder.locks.list(),
                 Target::Remote(link) => {
                     match link.look(None, Body::AskLocks(Draw {}), None, cancel).await?.outcome {
@@ -572,22 +596,21 @@ impl Db {
                         _ => return Err(malformed()),
                     }
                 }
-            };
-            all.append(&mut locks);
+            });
         }
-        if self.is_apart() {
-            all.sort_by(|a: &LockEntry, b| a.key.cmp(&b.key));
-        }
-        Ok(all)
+        Ok(tables)
     }
 
     /// Whether somebody has locked an object against all others, so that a read must not go without a lock. Only this
-    /// node's leaseholder knows.
+    /// node's leaseholders know.
     #[inline]
     pub fn has_closed(&self) -> bool {
-        self.first.with_target(
-            |target| matches!(target, Target::Local(leaseholder) if leaseholder.locks.has_closed()),
-        )
+        let has_closed = |crew: &Arc<Crew>| {
+            crew.with_target(
+                |target| matches!(target, Target::Local(leaseholder) if leaseholder.locks.has_closed()),
+            )
+        };
+        has_closed(&self.first) || self.is_apart() && self.others.read().values().any(has_closed)
     }
 
     /// The locks in this node's memory, held or waited for: those of all nodes' transactions while it has the lease.

@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use smallvec::smallvec;
 
 use crate::gateway::buffer::{Entry, Points, WriteBuffer, Written};
+use crate::gateway::catalog::{AllKeys, PutOff};
 use crate::gateway::circles::unless_in_circle;
 use crate::gateway::held_locks::{HeldLocks, Released};
 use crate::gateway::intents::Intents;
@@ -210,6 +211,12 @@ pub struct Txn {
     pub(crate) pin: Option<Pin>,
     /// What others may have committed into the watched span before a snapshot that is of use.
     pub(crate) expected: Option<Watch>,
+    /// Objects that are locked with the next row, where there are several crews.
+    pub(crate) put_off: Option<PutOff>,
+    /// The crews that there were when it first asked for a strong lock ([`crate::gateway::catalog`]).
+    pub(crate) locked_over: Option<AllKeys>,
+    /// READ COMMITTED: the running statement's snapshot may move ([`Txn::works_on_one_row`]).
+    pub(crate) is_of_one_row: bool,
     /// READ COMMITTED: the next read draws a new snapshot.
     pub(crate) wants_snapshot: bool,
     /// READ COMMITTED: a statement's snapshot is still read, so that the pin stays where it is.
@@ -269,6 +276,9 @@ impl Txn {
             start_ts: Timestamp::ZERO,
             pin: None,
             expected: None,
+            put_off: None,
+            locked_over: None,
+            is_of_one_row: false,
             wants_snapshot: true,
             has_view: false,
             write_seq: 1,
@@ -319,7 +329,7 @@ impl Txn {
     fn rebind(&mut self) {
         let is_elsewhere = match self.participant.here() {
             Some(here) => here.leaseholder.is_over(),
-            None => self.db.has_lease(),
+            None => self.captain == FIRST_RANGE && self.db.has_lease(),
         };
         let has_begun = self.pin.is_some()
             || self.has_writes()
@@ -333,13 +343,9 @@ impl Txn {
     }
 
     /// What other gateways have committed into the watched span, as the leaseholder said with its last answer to
-    /// this transaction.
+    /// this transaction. Where one of several has told of something new, it is no watch that was ever asked for.
     pub fn watch(&self) -> Watch {
-        if self.captain == FIRST_RANGE {
-            return self.participant.watch(&self.db);
-        }
-        let first = self.aside.iter().find(|side| side.captain == FIRST_RANGE);
-        first.map_or_else(|| self.db.watch(), |side| side.participant.watch(&self.db))
+        if self.db.is_apart() { self.watch_over_crews() } else { self.participant.watch(&self.db) }
     }
 
     /// A snapshot that is drawn or moved from now on is of use only if others have committed to the watched span
@@ -379,7 +385,7 @@ impl Txn {
         self.step();
         self.statement_start = self.read_seq;
         self.points.0.clear();
-        self.statement_has_read = false;
+        (self.statement_has_read, self.is_of_one_row) = (false, false);
         if self.options.isolation == Isolation::ReadCommitted
             && self.options.as_of.is_none()
             && (self.read_ts.is_zero() || !self.db.config.faults.one_snapshot)
@@ -387,6 +393,14 @@ impl Txn {
             self.wants_snapshot = true;
         }
         Ok(())
+    }
+
+    /// The statement that has just begun reads one row by its key, and nothing else unless it has locked it: so nobody can tell
+    /// if its snapshot moves on the way, and READ COMMITTED need not draw it at all crews.
+    #[inline]
+    pub fn works_on_one_row(&mut self) {
+        let is_own_snapshot = self.wants_snapshot && !self.has_view && self.inside == Inside::Nothing;
+        self.is_of_one_row = self.options.isolation == Isolation::ReadCommitted && is_own_snapshot;
     }
 
     /// A part of the running statement begins as if it were one of its own: it sees what the others have written, and READ
@@ -398,7 +412,7 @@ impl Txn {
         self.step();
         if self.options.isolation == Isolation::ReadCommitted && self.options.as_of.is_none() {
             self.wants_snapshot = true;
-            self.statement_has_read = false;
+            (self.statement_has_read, self.is_of_one_row) = (false, false);
         }
     }
 
@@ -585,6 +599,9 @@ impl Txn {
     /// row's this lock outlives [`Txn::rollback_to`]: what was planned and read under it may still count.
     pub async fn lock(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
         self.check_running()?;
+        if self.db.is_strong(key, strength) || self.db.is_apart() && self.db.is_of_catalog(key) {
+            return Box::pin(self.lock_in_catalog(key, strength)).await;
+        }
         self.lock_hashed(key, KeyHash::of(key), strength, 0, false).await
     }
 
@@ -679,13 +696,35 @@ impl Txn {
         since: SeqNum,
         reads: bool,
     ) -> Result<(), TxnError> {
+        self.check_may_lock(strength, since)?;
+        self.turn_to(key)?;
+        if self.put_off.is_some() && since > 0 {
+            Box::pin(self.hand_over(true)).await?;
+        }
+        self.lock_at_side(key, hash, strength, since, reads).await
+    }
+
+    #[inline]
+    pub(crate) fn check_may_lock(&self, strength: LockStrength, since: SeqNum) -> Result<(), TxnError> {
         // Objects may be locked without being changed.
         let would_write =
             strength == LockStrength::SchemaChange || since > 0 && strength > LockStrength::Share;
         if self.options.read_only && would_write || self.options.as_of.is_some() {
             return Err(TxnError::ReadOnly);
         }
-        self.turn_to(key)?;
+        Ok(())
+    }
+
+    /// [`Txn::lock_hashed`] at the present side, whosever the key is.
+    #[inline]
+    pub(crate) async fn lock_at_side(
+        &mut self,
+        key: &[u8],
+        hash: KeyHash,
+        strength: LockStrength,
+        since: SeqNum,
+        reads: bool,
+    ) -> Result<(), TxnError> {
         if self.locks.are_enough(key, hash, strength) {
             return Ok(());
         }
@@ -911,7 +950,8 @@ impl Txn {
     /// no more, and it will see what is committed by then. Its locks stay, so that nobody changes once more what it was too
     /// late for. False: they are gone, or it has written more than memory holds, and only another transaction will do.
     pub fn start_over(&mut self) -> bool {
-        if self.finished || self.intents.is_some() || !self.participant.start_over() {
+        if self.finished || self.intents.is_some() || !self.has_locked_all() || !self.participant.start_over()
+        {
             return false;
         }
         for side in &mut self.aside {
@@ -927,6 +967,7 @@ impl Txn {
         self.take_back(Savepoint::START);
         self.inside = Inside::Nothing;
         (self.remembers_looks, self.passes_over, self.has_view) = (false, false, false);
+        (self.put_off, self.is_of_one_row) = (None, false);
         (self.expected, self.wants_snapshot, self.statement_has_read) = (None, true, false);
         true
     }
@@ -1134,7 +1175,9 @@ impl Txn {
     /// Whether a leaseholder elsewhere draws its snapshots: it knows what was acknowledged before.
     fn draws_there(&self) -> bool {
         let draws = self.options.as_of.is_none() && !self.db.config.faults.own_snapshots;
-        self.participant.is_there() && draws && !self.db.is_apart()
+        self.participant.is_there()
+            && draws
+            && (!self.db.is_apart() || self.wants_snapshot && !self.draws_at_all())
     }
 
     /// Where the next read is to be; zero: its participant draws the snapshot with it, and [`Txn::take_drawn`] follows.
@@ -1159,6 +1202,9 @@ impl Txn {
             return Err(malformed());
         }
         self.drew_snapshot(drawn);
+        let everywhere = self.is_drawn_everywhere();
+        self.aside.iter_mut().for_each(|side| side.is_readable = everywhere);
+        self.is_readable = true;
         Ok(())
     }
 

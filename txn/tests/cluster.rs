@@ -3,6 +3,8 @@
 //!
 //! `CAIRN_SEEDS=500` searches longer than the suite does, `CAIRN_FIRST_SEED` elsewhere.
 
+#[path = "cluster/catalog.rs"]
+mod catalog;
 #[path = "support/client.rs"]
 mod client;
 #[path = "support/cluster.rs"]

@@ -21,6 +21,10 @@ use crate::session::SqlNode;
 use crate::storage::{ids, key};
 use crate::{Result, SqlState};
 
+/// How the lock is held under which something that is listed is in use, and how a collector asks for it: this excludes itself and schema changes,
+/// and concerns the first crew alone.
+pub const IN_USE: LockStrength = LockStrength::ShareUpdateExclusive;
+
 /// How often the list is looked at while something is on it.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
@@ -160,7 +164,7 @@ async fn remove(node: &Arc<SqlNode>, gone: &[(Oid, Bytes)]) -> Result<()> {
     let (mut spans, mut cleared) = (Vec::new(), Vec::new());
     for (index, reason) in gone {
         let owner = owner_of(reason);
-        match txn.lock(&object_lock(owner.unwrap_or(*index)), LockStrength::SchemaChange).await {
+        match txn.lock(&object_lock(owner.unwrap_or(*index)), IN_USE).await {
             // Another node builds it, or has the session whose it is.
             Err(TxnError::LockTimeout) => continue,
             locked => locked?,

@@ -276,6 +276,18 @@ impl DirectPlan {
         })))
     }
 
+    /// Whether it looks at no rows but its own: there are no foreign keys to follow, and no policies to ask.
+    fn reads_nothing_else(&self) -> bool {
+        match self {
+            DirectPlan::Read(_) => true,
+            DirectPlan::Update(PointUpdate { writer, links, .. })
+            | DirectPlan::Delete(PointDelete { writer, links, .. })
+            | DirectPlan::Insert(InsertRow { writer, links, .. }) => {
+                links.is_none() && !writer.has_policies()
+            }
+        }
+    }
+
     /// Runs the plan. `output` gets each row for the client; returns the rows found or changed. `goes_on`: the client may
     /// change in the same transaction what it is told.
     pub async fn run(
@@ -285,6 +297,9 @@ impl DirectPlan {
         scratch: &mut Scratch,
         output: &mut (dyn FnMut(&[Datum]) + Send),
     ) -> Result<u64> {
+        if self.reads_nothing_else() {
+            cx.txn.works_on_one_row();
+        }
         match self {
             DirectPlan::Read(plan) => plan.run(cx, goes_on, scratch, output).await,
             // Reads are the most: they need not make room for these.

@@ -325,6 +325,11 @@ impl TableWriter {
         }
     }
 
+    /// Whether new rows are held against policies.
+    pub fn has_policies(&self) -> bool {
+        self.policies.is_some()
+    }
+
     /// Fails where a row does not meet the conditions of views through which it comes. By the standard that is looked at last.
     pub fn check_views(&self, row: &[Datum], eval: &EvalContext) -> Result<()> {
         for (name, condition) in &self.views {

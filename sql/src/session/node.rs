@@ -256,6 +256,11 @@ impl SqlNode {
         Bytes::from_static(&[OBJECT_LOCK])
     }
 
+    /// The keys that stand for objects of the catalog there.
+    pub fn catalog_locks() -> (Bytes, Bytes) {
+        (SqlNode::objects(), Bytes::from_static(&[OBJECT_LOCK + 1]))
+    }
+
     /// The keys of which gateways are told when something was committed there.
     pub fn followed() -> (Bytes, Bytes) {
         let (start, end) = (index_prefix(ids::NOTIFICATIONS), index_end(ids::NOTIFICATIONS));

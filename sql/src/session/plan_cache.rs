@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use cairn_txn::LockStrength;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -16,6 +17,7 @@ use crate::exec::{PlanRef, compile};
 use crate::expr::Scalar;
 use crate::plan::physical::{Assignment, Node, Op, OverWindow, RowSource};
 use crate::plan::{Planned, QueryPlan, Utility};
+use crate::storage::key::index_prefix;
 use crate::types::Type;
 
 /// How many plans are kept; when there are more, all go (they are quickly made again), as they do when the catalog has changed.
@@ -109,6 +111,12 @@ impl Executable {
     /// Whether the first thing that it does to its tables, if there is any, is to lock a row.
     pub fn locks_first(&self) -> bool {
         self.direct.as_ref().is_some_and(|direct| !matches!(direct, DirectPlan::Read(_)))
+    }
+
+    /// A key at the end of its first table that has rows: that is led apart if any of it is, and rows without a key go there.
+    pub fn last_key(&self) -> Option<Bytes> {
+        let primary = self.tables.iter().find_map(|table| table.indexes.first())?;
+        Some([&index_prefix(primary.id)[..], &[u8::MAX]].concat().into())
     }
 
     /// Whether all tables are still as planned in a catalog, and roles where they matter.

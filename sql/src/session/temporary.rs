@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use cairn_txn::{LockStrength, Txn, TxnOptions};
+use cairn_txn::{Txn, TxnOptions};
 
 use super::{Building, Session, SqlNode};
 use crate::catalog::Oid;
 use crate::catalog::store::scan_all;
+use crate::ddl::garbage::IN_USE;
 use crate::ddl::{SchemaChanges, Temporary, object_lock};
 use crate::storage::ids;
 use crate::{Result, SqlError, SqlState};
@@ -24,7 +25,7 @@ impl Keeper {
         let mark = node.begin_building(owner);
         let options = TxnOptions { session: session.into(), ..TxnOptions::default() };
         let mut txn = node.db().begin(options);
-        txn.lock(&object_lock(owner), LockStrength::SchemaChange).await?;
+        txn.lock(&object_lock(owner), IN_USE).await?;
         Ok(Keeper { owner, txn, _mark: mark })
     }
 }

@@ -566,6 +566,7 @@ impl Session {
         }
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.txn.lock_now(false).await?;
+        txn.txn.approach(|| executable.last_key())?;
         for (table, strength) in executable.tables.iter().zip(&executable.strengths) {
             txn.lock_relation(table.id, *strength).await?;
         }
@@ -598,12 +599,12 @@ impl Session {
         Ok(true)
     }
 
-    /// Has a plan's tables locked with its first step, where that is one and goes to another node; false when it has to
+    /// Has a plan's tables locked with its first step, where that is one and may go to another node; false when it has to
     /// be done in advance. What other nodes have changed meanwhile is found there, what this one has by
     /// [`Session::check_unlocked`].
     pub(super) fn locks_tables_later(&mut self, executable: &Executable, version: u64) -> bool {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
-        let may = executable.locks_first() && txn.txn.asks_elsewhere();
+        let may = executable.locks_first() && txn.txn.locks_later();
         if !may || txn.past.is_some() || !txn.changes.is_empty() {
             return false;
         }
@@ -620,6 +621,9 @@ impl Session {
         // First this, as in `reads_unlocked`.
         let watch = self.node.watch();
         if wanted.is_empty() || self.node.is_publishing() || self.node.catalog_version() != version {
+            return false;
+        }
+        if txn.txn.approach(|| executable.last_key()).is_err() {
             return false;
         }
         txn.txn.lock_later(wanted.iter().map(|(id, strength)| (object_lock(*id), *strength)), watch);

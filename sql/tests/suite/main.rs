@@ -1,6 +1,7 @@
 //! The tests of `cairn-sql` in one program: each takes as long to link as all of them.
 
 mod aggregates;
+mod crews;
 mod dependencies;
 mod expression;
 mod expressions_against_postgresql;
@@ -23,6 +24,9 @@ mod support;
 mod system_views;
 mod values;
 
+#[allow(dead_code)]
+#[path = "../../../txn/tests/support/cluster.rs"]
+mod cluster;
 #[path = "../../../txn/tests/support/history.rs"]
 mod history;
 #[path = "../../../txn/tests/support/mod.rs"]

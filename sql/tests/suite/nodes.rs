@@ -14,9 +14,11 @@ pub fn session(node: &Arc<SqlNode>, id: u32) -> Session {
     Session::new(node, id, info).expect("a session")
 }
 
-fn config() -> DbConfig {
+/// As a server opens the layer below.
+pub fn config() -> DbConfig {
     let (watched, followed) = (Some(SqlNode::watched()), Some(SqlNode::followed()));
-    DbConfig { objects: SqlNode::objects(), watched, followed, turn_micros: 500_000, ..DbConfig::default() }
+    let (objects, catalog_locks) = (SqlNode::objects(), Some(SqlNode::catalog_locks()));
+    DbConfig { objects, catalog_locks, watched, followed, turn_micros: 500_000, ..DbConfig::default() }
 }
 
 /// Runs a test with a new node.

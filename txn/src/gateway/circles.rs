@@ -58,27 +58,30 @@ async fn find_own(db: &Db, own: Session) -> String {
 }
 
 async fn look(db: &Db, own: Session) -> Option<Circle> {
-    let locks = db.all_locks(&CancelToken::default()).await.ok()?;
-    Circle::through(own, &locks)
+    let tables = db.lock_tables(&CancelToken::default()).await.ok()?;
+    Circle::through(own, &tables)
 }
 
 impl Circle {
-    /// A shortest one through a session.
-    fn through(own: Session, locks: &[LockEntry]) -> Option<Circle> {
+    /// A shortest one through a session. An object may be in several `tables`: who waits does so for those in his own.
+    fn through(own: Session, tables: &[Vec<LockEntry>]) -> Option<Circle> {
         let session = |lock: &LockEntry| (lock.who.node, lock.who.session);
-        let waiting = locks.iter().enumerate().filter(|(_, lock)| !lock.granted && lock.who.session != 0);
-        let waiting: BTreeMap<Session, usize> = waiting.map(|(at, lock)| (session(lock), at)).collect();
+        let all = tables.iter().flat_map(|locks| (0..locks.len()).map(move |at| (&locks[..], at)));
+        let waiting = all.filter(|(locks, at)| !locks[*at].granted && locks[*at].who.session != 0);
+        let waiting: BTreeMap<Session, (&[LockEntry], usize)> =
+            waiting.map(|(locks, at)| (session(&locks[at]), (locks, at))).collect();
         // Who was reached from whom.
         let (mut reached, mut next) = (vec![(own, 0)], 0);
         while let Some((waiter, _)) = reached.get(next).copied() {
-            if let Some(at) = waiting.get(&waiter) {
+            if let Some((locks, at)) = waiting.get(&waiter) {
                 for blocker in LockEntry::blockers(locks, *at).map(session) {
                     if blocker == own {
                         let mut circle = Vec::new();
                         let mut from = next;
                         loop {
                             let (member, before) = reached[from];
-                            circle.push((member, locks[waiting[&member]].clone()));
+                            let (locks, at) = waiting[&member];
+                            circle.push((member, locks[at].clone()));
                             if from == 0 {
                                 circle.reverse();
                                 return Some(Circle(circle));
@@ -130,16 +133,13 @@ mod tests {
 
     #[test]
     fn finds_whom_a_session_waits_for_in_vain() {
-        let mut locks = vec![
-            lock("a", 1, 5, true),
-            lock("a", 2, 7, false),
-            lock("m", 2, 7, true),
-            lock("m", 3, 6, false),
-            lock("t", 3, 6, true),
+        let mut locks = [
+            vec![lock("a", 1, 5, true), lock("a", 2, 7, false)],
+            vec![lock("m", 2, 7, true), lock("m", 3, 6, false), lock("t", 3, 6, true)],
         ];
         assert!(Circle::through((1, 5), &locks).is_none());
-        locks.push(lock("t", 1, 5, false));
-        locks.push(lock("t", 1, 4, false));
+        locks[1].push(lock("t", 1, 5, false));
+        locks[1].push(lock("t", 1, 4, false));
         assert!(Circle::through((1, 4), &locks).is_none(), "it waits behind one");
         for (own, younger) in [((1, 5), 2), ((2, 7), 0), ((3, 6), 1)] {
             let circle = Circle::through(own, &locks).expect("there is one");

@@ -104,7 +104,10 @@ impl Txn {
     }
 
     /// Turns to who has the first of some entries, ascending, and enters with intents there; returns those that are for him.
-    async fn turn_to_first<'e, T>(&mut self, entries: &'e [(Bytes, T)]) -> Result<&'e [(Bytes, T)], TxnError> {
+    async fn turn_to_first<'e, T>(
+        &mut self,
+        entries: &'e [(Bytes, T)],
+    ) -> Result<&'e [(Bytes, T)], TxnError> {
         let first = &entries[0].0;
         self.turn_to(first)?;
         let others = if self.db.is_apart() {
@@ -292,8 +295,12 @@ impl Txn {
         self.flush_buffer(true).await?;
         let anchored = self.intents.as_ref().map_or(self.captain, |intents| intents.anchored);
         self.turn(anchored)?;
-        if self.aside.iter().any(|side| !side.has_no_part() || self.has_laid(side.captain)) {
-            return Box::pin(self.commit_laid()).await;
+        let laid = self.intents.iter().flat_map(|intents| intents.laid.values());
+        let warning = self.warning(laid.map(|(first, last)| (first, last)))?;
+        if !warning.is_none()
+            || self.aside.iter().any(|side| !side.has_no_part() || self.has_laid(side.captain))
+        {
+            return Box::pin(self.commit_laid(warning)).await;
         }
         self.earlier_reads.append(&mut self.reads);
         let read_ts = self.read_ts;

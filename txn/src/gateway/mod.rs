@@ -10,12 +10,14 @@
 //! - [`follower`]: reads of the past from a replica without the lease
 //! - [`participant`]: who does what a transaction asks for, [`here`] or [`there`]
 //! - [`sides`], [`over_crews`], [`circles`]: several of them
+//! - [`catalog`]: locks on objects, and the watch, at each of them
 //! - [`remote`]: the way to a leaseholder on another node
 //! - [`rest`]: what a commit leaves to do behind its answer
 //! - [`turns`]: who reads a row that its client will write back
 //! - [`open_sessions`]: what the next leaseholder will have to know
 
 pub mod buffer;
+pub(crate) mod catalog;
 pub(crate) mod circles;
 pub mod follower;
 pub mod held_locks;

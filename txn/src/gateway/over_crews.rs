@@ -11,7 +11,9 @@ use cairn_raft::RangeId;
 use futures_util::future::join_all;
 
 use super::buffer::Entry;
+use super::catalog::Warning;
 use super::circles::unless_in_circle;
+use super::held_locks::HeldLock;
 use super::participant::{Asking, Preparing, Settling, Writes};
 use super::progress::Progress;
 use super::sides::{AnySide, Side};
@@ -33,6 +35,7 @@ struct Crossing {
     anchor: RangeId,
     /// What is committed at each, and the span that it lies in.
     parts: BTreeMap<RangeId, (Preparing, (Bytes, Bytes))>,
+    warning: Warning,
 }
 
 impl Txn {
@@ -57,8 +60,12 @@ impl Txn {
     async fn end_apart(&mut self) -> Result<Timestamp, TxnError> {
         let read_ts = self.read_ts;
         let (asking, sides) = self.sides();
+        let has_others = sides.len() > 1;
         for side in sides {
-            let has_seen = side.locks.iter().any(|lock| lock.seen.is_some());
+            // What it has read at others may rest on a table's lock here.
+            let matters =
+                |lock: &HeldLock| lock.seen.is_some() || has_others && asking.db.is_of_catalog(&lock.key);
+            let has_seen = side.locks.iter().any(matters);
             let confirm_at = if has_seen { read_ts } else { Timestamp::ZERO };
             side.participant.end(&asking, side.locks, confirm_at).await?;
         }
@@ -75,7 +82,8 @@ impl Txn {
         let (anchor, anchored) = writes.first_key_value().expect("there are writes");
         let (anchor, identity_key) = (*anchor, anchored[0].key.clone());
         self.turn(anchor)?;
-        if writes.len() == 1 && self.aside.iter().all(Side::has_no_part) {
+        let warning = self.warning(writes.values().map(|keys| (&keys[0].key, &keys[keys.len() - 1].key)))?;
+        if writes.len() == 1 && warning.is_none() && self.aside.iter().all(Side::has_no_part) {
             let (_, keys) = writes.pop_first().expect("there are some");
             return self.commit_keys_here(keys, absent).await;
         }
@@ -93,18 +101,18 @@ impl Txn {
             (captain, (Preparing::Writes(writes), span))
         });
         let parts = parts.collect();
-        self.cross(Crossing { identity, read_ts, anchor, parts }).await
+        self.cross(Crossing { identity, read_ts, anchor, parts, warning }).await
     }
 
     /// Commits a transaction all of whose writes are intents, where it has something at several leaseholders.
-    pub(crate) async fn commit_laid(&mut self) -> Result<Timestamp, TxnError> {
+    pub(crate) async fn commit_laid(&mut self, warning: Warning) -> Result<Timestamp, TxnError> {
         let intents = self.intents.as_deref().expect("it has intents");
         let parts = intents
             .laid
             .iter()
             .map(|(captain, (first, last))| (*captain, (Preparing::Intents, span_of(first, last))));
         let (identity, anchor, parts) = (intents.identity.clone(), intents.anchored, parts.collect());
-        self.cross(Crossing { identity, read_ts: self.read_ts, anchor, parts }).await
+        self.cross(Crossing { identity, read_ts: self.read_ts, anchor, parts, warning }).await
     }
 
     async fn cross(&mut self, crossing: Crossing) -> Result<Timestamp, TxnError> {
@@ -181,6 +189,7 @@ impl Crossing {
         let has_side = |captain: &RangeId| sides.iter().any(|side| side.captain == *captain);
         assert!(self.parts.keys().all(has_side), "nothing that is written is left out");
         let commit_ts = self.prepare(asking, sides).await?;
+        let commit_ts = commit_ts.max(self.warning.give(asking).await?);
         let is_staged = staging.is_some();
         // All at once: each may wait for one that waits for this transaction elsewhere.
         let settled = join_all(sides.iter_mut().filter(|side| self.has_part(side)).map(|side| {

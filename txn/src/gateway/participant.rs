@@ -10,7 +10,6 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::Row as BlockRow;
-use cairn_raft::store::FIRST_RANGE;
 
 use super::buffer::{Entry, Points, WriteBuffer};
 use super::held_locks::{HeldLocks, Released};
@@ -79,8 +78,7 @@ impl Txn {
             options: &self.options,
             intents: self.intents.as_deref(),
             seq: self.read_seq,
-            // Only the first crew's leaseholder knows.
-            expected: self.expected.filter(|_| self.captain == FIRST_RANGE),
+            expected: self.expected.map(|planned| self.db.expected_at(self.captain, planned)),
             searches: self.passes_over(),
         };
         Parts {
@@ -228,6 +226,12 @@ impl Participant {
             Participant::Here(here) => here.holder().is_some(),
             Participant::There(there) => there.has_begun(),
         }
+    }
+
+    /// Whether it is to lock objects with its next step.
+    #[inline]
+    pub(crate) fn has_put_off(&self) -> bool {
+        matches!(self, Participant::There(there) if there.has_put_off())
     }
 
     /// Whether what it had of the transaction is gone.

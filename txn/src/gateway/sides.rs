@@ -7,11 +7,10 @@
 //! was after the transaction (at READ COMMITTED the statement) had begun. Then it contains all that was acknowledged before, of the
 //! keys there, and there is nothing uncertain to look through.
 //!
-//! - SERIALIZABLE draws it at the first leaseholder that it reads at. At each further one it draws again, and moves there if nothing that
+//! - SERIALIZABLE draws it at the first leaseholder that it reads at, with that read. At each further one it draws again, and moves there if nothing that
 //!   it has read elsewhere has changed since.
-//! - The other levels cannot move a snapshot that was read at, and draw it above the clocks of all.
-//! - What was planned without locks needs a snapshot that is drawn under the watch, which the first crew's leaseholder knows alone. That
-//!   one comes last: each request shows the clock that has passed what was drawn before.
+//! - The other levels cannot move a snapshot that was read at, and draw it above the clocks of all; but for a statement of READ COMMITTED on one row.
+//! - What was planned without locks has it drawn under the watch of whoever draws it ([`super::catalog`]).
 //!
 //! So transactions are serializable, and real time is kept between those that share a key or a gateway: between others nothing says
 //! who came first.
@@ -19,14 +18,14 @@
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_raft::RangeId;
-use cairn_raft::store::FIRST_RANGE;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 
 use super::held_locks::HeldLocks;
 use super::participant::{Asking, Participant};
 use super::read_set::ReadSet;
+use crate::leaseholder::admit::unless_canceled;
 use crate::leaseholder::live::Pin;
-use crate::{Db, Isolation, Scan, Txn, TxnError, TxnOptions};
+use crate::{Isolation, Scan, Txn, TxnError};
 
 /// What a transaction has at one leaseholder while it deals with another one.
 pub(crate) struct Side {
@@ -50,9 +49,10 @@ pub(crate) struct AnySide<'a> {
 }
 
 impl Side {
-    fn new(db: &Db, captain: RangeId, options: &TxnOptions) -> Side {
+    fn new(txn: &Txn, captain: RangeId) -> Side {
+        let (db, options) = (&txn.db, &txn.options);
         // One that was drawn above all clocks is, also where a crew was split from another one since.
-        let is_readable = is_drawn_everywhere(db, options) || options.as_of.is_some();
+        let is_readable = txn.is_drawn_everywhere() || options.as_of.is_some();
         Side {
             captain,
             participant: Participant::at(db.crew(captain).target(), db, options),
@@ -75,12 +75,17 @@ impl Side {
     }
 }
 
-/// Whether snapshots are drawn above the clocks of all leaseholders.
-fn is_drawn_everywhere(db: &Db, options: &TxnOptions) -> bool {
-    options.isolation != Isolation::Serializable || db.faults().one_clock
-}
-
 impl Txn {
+    /// Whether its snapshot is drawn above the clocks of all leaseholders.
+    pub(crate) fn draws_at_all(&self) -> bool {
+        self.options.isolation != Isolation::Serializable && !self.is_of_one_row
+    }
+
+    /// Whether it is read at all of them as it is.
+    pub(crate) fn is_drawn_everywhere(&self) -> bool {
+        self.draws_at_all() || self.db.faults().one_clock
+    }
+
     /// Turns to who has `key`.
     #[inline]
     pub(crate) fn turn_to(&mut self, key: &[u8]) -> Result<(), TxnError> {
@@ -93,7 +98,7 @@ impl Txn {
             return Ok(());
         }
         let at = self.aside.iter().position(|side| side.captain == captain).unwrap_or_else(|| {
-            self.aside.push(Side::new(&self.db, captain, &self.options));
+            self.aside.push(Side::new(self, captain));
             self.aside.len() - 1
         });
         self.swap(at);
@@ -169,12 +174,10 @@ impl Txn {
     /// Draws the snapshot, or moves it to where it can be read at the present side.
     pub(crate) async fn draw_apart(&mut self) -> Result<Timestamp, TxnError> {
         self.pin_something().await?;
-        let drawn = self.draw_over_crews(self.options.isolation != Isolation::Serializable).await?;
+        let drawn = self.draw_over_crews(self.draws_at_all()).await?;
         if self.wants_snapshot {
             self.take_drawn(drawn)?;
-            let everywhere = is_drawn_everywhere(&self.db, &self.options);
-            self.aside.iter_mut().for_each(|side| side.is_readable = everywhere);
-            if self.options.isolation != Isolation::Serializable {
+            if self.draws_at_all() {
                 // It does not move: all leaseholders keep from now on what may be read there much later.
                 let here = self.captain;
                 for crew in self.db.crews() {
@@ -193,13 +196,16 @@ impl Txn {
     pub(crate) async fn draw_over_crews(&self, of_all: bool) -> Result<Timestamp, TxnError> {
         let (db, cancel, expected) = (&self.db, &self.options.cancel, self.expected);
         let crews = if of_all { db.crews() } else { vec![db.crew(self.captain)] };
-        let is_last = |captain: RangeId| captain == FIRST_RANGE && expected.is_some();
-        let draws = crews.iter().filter(|crew| !is_last(crew.captain));
-        let drawn = try_join_all(draws.map(|crew| crew.draw(db.node, None, cancel))).await?;
-        if expected.is_some() {
-            return db.first.draw(db.node, expected, cancel).await;
+        loop {
+            let expected_at = |captain| expected.map(|planned| db.expected_at(captain, planned));
+            let draws = crews.iter().map(|crew| crew.draw(db.node, expected_at(crew.captain), cancel));
+            let drawn: Result<Vec<Timestamp>, TxnError> = join_all(draws).await.into_iter().collect();
+            // Rows may have been shown, and mostly it is only a new tenure, or one that was not met before.
+            let is_stale = matches!(drawn, Err(TxnError::Stale));
+            if !is_stale || Some(unless_canceled(cancel, db.ask_watch()).await??) != expected {
+                return Ok(drawn?.into_iter().max().expect("there is a crew"));
+            }
         }
-        Ok(drawn.into_iter().max().expect("there is a crew"))
     }
 
     /// Moves a snapshot to `upto`, if nothing that was read anywhere has changed up to there.

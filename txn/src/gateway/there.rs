@@ -32,7 +32,7 @@ use crate::wire::{
     LockedSome, ObjectLock, Objects, Outcome, OwnView, Points, Prepare, ReadLocked, Reads, Refresh, Release,
     ReleasedLock, Rows, Settle, Span, Stage, Stamps, WatchRef, Write, WriteIntents,
 };
-use crate::{LockStrength, Scan, Txn, TxnError, TxnOptions};
+use crate::{LockStrength, Scan, TxnError, TxnOptions};
 
 /// Points asked for at once.
 const POINTS: usize = 256;
@@ -470,10 +470,31 @@ impl There {
     }
 
     /// Has objects locked with the next step: what is done then was planned under the watch `expected`.
-    fn lock_later(&mut self, objects: impl IntoIterator<Item = (Bytes, LockStrength)>, expected: Watch) {
+    pub(super) fn lock_later(
+        &mut self,
+        objects: impl IntoIterator<Item = (Bytes, LockStrength)>,
+        expected: Watch,
+    ) {
         let later = self.later.get_or_insert(LockedLater { locks: Vec::new(), expected });
         later.locks.extend(objects.into_iter().map(|(key, strength)| ObjectLock::new(key, strength)));
         later.expected = expected;
+    }
+
+    /// Whether there are such objects.
+    pub(super) fn has_put_off(&self) -> bool {
+        self.later.is_some()
+    }
+
+    /// Locks them by a step of its own. `is_planned`: what was planned with them has been done.
+    pub(super) async fn lock_now(
+        &mut self,
+        asking: &Asking<'_>,
+        locks: &mut HeldLocks,
+        is_planned: bool,
+    ) -> Result<(), TxnError> {
+        let Some(later) = &self.later else { return Ok(()) };
+        let planned = is_planned.then_some(later.expected);
+        self.step_as_planned(asking, locks, nothing(), planned).await.map(|_| ())
     }
 
     pub(super) async fn lock_objects(
@@ -801,29 +822,4 @@ fn commit_of(asking: &Asking<'_>, writes: &Writes, reads: Reads) -> Commit {
 /// A step that does nothing by itself.
 fn nothing() -> Body {
     Body::Stage(Stage { reads: Reads::default() })
-}
-
-impl Txn {
-    /// Whether its leaseholder is on another node, and there is no other one.
-    pub fn asks_elsewhere(&self) -> bool {
-        self.participant.is_there() && !self.db.is_apart()
-    }
-
-    /// Has objects locked with the next step at the leaseholder, which is on another node: what is done then was
-    /// planned under the watch `expected`, and fails if others have committed into the watched span since
-    /// ([`TxnError::Stale`]). So the lock costs no round trip. [`Txn::lock_now`] has to follow before anything relies
-    /// on it that takes no step.
-    pub fn lock_later(&mut self, objects: impl IntoIterator<Item = (Bytes, LockStrength)>, expected: Watch) {
-        self.participant.there().expect("its leaseholder is on another node").lock_later(objects, expected);
-    }
-
-    /// Locks what [`Txn::lock_later`] has put off, if it is not locked yet. `is_planned`: what was planned under the
-    /// watch that was named there has been done.
-    pub async fn lock_now(&mut self, is_planned: bool) -> Result<(), TxnError> {
-        let parts = self.parts();
-        let Some(there) = parts.participant.there() else { return Ok(()) };
-        let Some(later) = &there.later else { return Ok(()) };
-        let planned = is_planned.then_some(later.expected);
-        Box::pin(there.step_as_planned(&parts.asking, parts.locks, nothing(), planned)).await.map(|_| ())
-    }
 }

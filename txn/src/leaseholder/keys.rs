@@ -6,7 +6,6 @@
 
 use bytes::Bytes;
 use cairn_kv::version::in_span;
-use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{RangeId, Ranges};
 
 use super::Leaseholder;
@@ -16,7 +15,7 @@ use crate::wire::{Body, Reads, Span, Write};
 pub struct Keys {
     /// Ascending, with gaps between them.
     spans: Vec<(Bytes, Bytes)>,
-    /// The first key that stands for an object, if these are its.
+    /// The first key that stands for an object, if any does: those have no range, and gateways know where they are locked.
     objects: Option<Bytes>,
 }
 
@@ -27,7 +26,7 @@ impl Keys {
             return None;
         }
         let spans = ranges.of_crew(captain);
-        let objects = (captain == FIRST_RANGE && !objects.is_empty()).then(|| objects.clone());
+        let objects = (!objects.is_empty()).then(|| objects.clone());
         Some(Keys { spans, objects })
     }
 

@@ -178,6 +178,9 @@ impl Leaseholder {
                 self.confirm_read(drawn, &never).await.map(|()| Outcome::Drawn(drawn.0))
             }
             Body::AskWatch(_) => return self.ask_watch(gateway.node).await.map(|_| DONE),
+            Body::Warn(warn) => {
+                return self.heed(gateway.node, &warn, &never).await.map(|drawn| Outcome::Drawn(drawn.0));
+            }
             Body::Follow(known) => return self.follow(known.into()).await.map(Outcome::Followed),
             Body::AskLocks(_) => return Ok(Outcome::Locks(self.locks.list().into())),
             Body::Merge(merge) => return self.merge(&merge.key).await.map(|()| DONE),
@@ -657,6 +660,8 @@ impl Leaseholder {
                 return Ok(found);
             }
         }
+        let written = commit.writes.first().zip(commit.writes.last());
+        self.check_unwarned(locks, written.map(|(first, last)| (&first.key, &last.key)))?;
         self.add_reads(reads, &commit.reads);
         let request = CommitRequest {
             who: step.session.who,
@@ -687,6 +692,7 @@ impl Leaseholder {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
         let holder = step.session.holder().ok_or_else(malformed)?;
         let Kept { locks, reads, .. } = step.kept;
+        self.check_unwarned(locks, holder.written_bounds().as_ref().map(|(first, last)| (first, last)))?;
         self.add_reads(reads, &commit.reads);
         let request = CommitIntents {
             holder: &holder,

@@ -6,16 +6,23 @@
 //! then counted either way. It chooses a new timestamp, never its transaction's snapshot. So if, after a snapshot was
 //! drawn, nothing of others is in flight and the count is the one that a gateway knows, then whatever others commit
 //! later lies above the snapshot.
+//!
+//! The span is the first crew's. The leaseholders of others count the commits that they are warned of ([`crate::gateway::catalog`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::wire::{NodeId, WatchRef};
+use super::Leaseholder;
+use super::commit::changed_leaseholder;
+use crate::gateway::held_locks::{HeldLock, HeldLocks};
+use crate::wire::{NodeId, Warn, WatchRef};
+use crate::{CancelToken, TxnError};
 
 /// What a gateway knows of other gateways' commits into the watched span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,12 +82,12 @@ impl Watched {
     /// A commit by `node` of some keys from `first` to `last` is about to choose its timestamp; `None`: it does not
     /// touch the span.
     pub fn begin(self: &Arc<Watched>, node: NodeId, first: &[u8], last: &[u8]) -> Option<InFlight> {
-        let (start, end) = self.span.as_ref()?;
-        if last < start || (!end.is_empty() && first >= end) {
-            return None;
-        }
+        touches(self.span.as_ref(), first, last).then(|| self.begin_any(node))
+    }
+
+    fn begin_any(self: &Arc<Watched>, node: NodeId) -> InFlight {
         self.counts.lock().entry(node).or_default().in_flight += 1;
-        Some(InFlight { watched: Arc::clone(self), node })
+        InFlight { watched: Arc::clone(self), node }
     }
 
     /// A commit may be in flight that nobody waits for, and whose locks go: no gateway's watch is what it was, so that each asks for one
@@ -119,6 +126,47 @@ impl Watched {
         others.fold((0, 0), |(commits, in_flight), (_, count)| {
             (commits + count.commits, in_flight + count.in_flight)
         })
+    }
+}
+
+/// Whether some key from `first` to `last` lies in a span, if there is one; an empty end is no bound.
+pub(crate) fn touches(span: Option<&(Bytes, Bytes)>, first: &[u8], last: &[u8]) -> bool {
+    span.is_some_and(|(start, end)| last >= start && (end.is_empty() || first < end))
+}
+
+impl Leaseholder {
+    /// Takes the warning of a commit by `node`; returns a timestamp above all snapshots that were drawn under the watch before.
+    pub(crate) async fn heed(
+        &self,
+        node: NodeId,
+        warn: &Warn,
+        cancel: &CancelToken,
+    ) -> Result<Timestamp, TxnError> {
+        if !self.has_span(&warn.span.start, &warn.span.end) {
+            return Err(changed_leaseholder());
+        }
+        if warn.counts {
+            drop(self.watched.begin_any(node));
+        }
+        let drawn = self.draw().await?;
+        self.confirm_read(drawn, cancel).await?;
+        Ok(drawn)
+    }
+
+    /// Fails for a commit here alone that other crews would have to be warned of: its gateway does not know of them yet.
+    /// `written`: its first key and its last one.
+    pub(super) fn check_unwarned(
+        &self,
+        locks: &HeldLocks,
+        written: Option<(&Bytes, &Bytes)>,
+    ) -> Result<(), TxnError> {
+        if self.keys.is_none() {
+            return Ok(());
+        }
+        let db = self.db.upgrade().ok_or_else(changed_leaseholder)?;
+        let is_strong = |lock: &HeldLock| lock.strengths().each().any(|held| db.is_strong(&lock.key, held));
+        let changes = written.is_some_and(|(first, last)| touches(self.watched.span.as_ref(), first, last));
+        if changes || locks.iter().any(is_strong) { Err(changed_leaseholder()) } else { Ok(()) }
     }
 }
 

@@ -50,7 +50,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51, 60"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51, 60, 61"
     )]
     pub body: Option<Body>,
 }
@@ -159,6 +159,9 @@ pub enum Body {
     /// The watch, once nothing that concerns it is under way.
     #[prost(message, tag = "31")]
     AskWatch(Draw),
+    /// A commit that concerns all crews is prepared. The answer is a timestamp that it must not lie below.
+    #[prost(message, tag = "60")]
+    Warn(Warn),
     /// To a gateway, by who has a new lease: what sessions does it have?
     #[prost(message, tag = "32")]
     Tell(Tell),
@@ -205,7 +208,7 @@ pub enum Body {
     #[prost(message, tag = "43")]
     Conclude(Conclude),
     /// Whether a staging transaction has its intents here; if not, it never will have.
-    #[prost(message, tag = "60")]
+    #[prost(message, tag = "61")]
     AskIntents(AskIntents),
 }
 
@@ -305,6 +308,17 @@ pub struct Conclude {
     /// When it has committed.
     #[prost(fixed64, tag = "3")]
     pub commit_ts: u64,
+}
+
+/// See [`Body::Warn`] and [`crate::gateway::catalog`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Warn {
+    /// Keys that the leaseholder is taken to have.
+    #[prost(message, required, tag = "1")]
+    pub span: Span,
+    /// It is to be counted in the watch.
+    #[prost(bool, tag = "2")]
+    pub counts: bool,
 }
 
 /// See [`Body::Clear`].

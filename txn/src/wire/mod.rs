@@ -92,7 +92,7 @@
 //! # Several leaseholders
 //!
 //! Where ranges are led apart ([`crate::crews`]) each request names the range whose lease is meant. All of this is there once for each then: a transaction
-//! has a session at each leaseholder, and a gateway an incarnation.
+//! has a session at each leaseholder, and a gateway an incarnation. Each has a watch, too ([`crate::gateway::catalog`]).
 
 pub mod calls;
 pub(crate) mod convert;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::seam::{Clock, NodeId, Runtime};
+use cairn_kv::seam::{BoxFuture, Channel, Clock, NodeId, Runtime, Transport};
 use cairn_kv::sim::{Env, Link, Machine, SimNetwork};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Founding, Store, StoreConfig};
@@ -27,6 +27,24 @@ pub struct Cluster {
     dbs: RefCell<Vec<Option<Arc<Db>>>>,
     config: DbConfig,
     pub crashes: Cell<u32>,
+    /// Frames of requests and their answers that each node has sent to each.
+    sent: Vec<Arc<Mutex<[u64; NODES]>>>,
+}
+
+/// A node's transport, which counts them.
+struct Counting(Arc<dyn Transport>, Arc<Mutex<[u64; NODES]>>);
+
+impl Transport for Counting {
+    fn send(&self, to: NodeId, channel: Channel, frame: Bytes) {
+        if let (Channel::Request, Some(node)) = (channel, (0..NODES).find(|node| id(*node) == to)) {
+            self.1.lock()[node] += 1;
+        }
+        self.0.send(to, channel, frame);
+    }
+
+    fn receive(&self, channel: Channel) -> BoxFuture<'_, (NodeId, Bytes)> {
+        self.0.receive(channel)
+    }
 }
 
 impl Cluster {
@@ -45,6 +63,7 @@ impl Cluster {
             dbs: RefCell::new(vec![None; NODES]),
             config,
             crashes: Cell::new(0),
+            sent: (0..NODES).map(|_| Arc::default()).collect(),
         }
     }
 
@@ -64,7 +83,8 @@ impl Cluster {
     /// Starts a node; returns when it has, or has crashed.
     pub async fn start(&self, node: usize) {
         let machine = &self.machines[node];
-        let env = machine.env.seams_with(self.network.endpoint(id(node), &machine.env));
+        let transport = Counting(self.network.endpoint(id(node), &machine.env), Arc::clone(&self.sent[node]));
+        let env = machine.env.seams_with(Arc::new(transport));
         let voters = self.founded_with[node].clone();
         let founding = Founding { cluster: Some([7; 16]), store: id(node), voters };
         let store =
@@ -187,6 +207,21 @@ impl Cluster {
         };
         self.spawn(node, task);
         outcome.await.ok()
+    }
+
+    /// The requests that a node sends to each other one for something that it does again and again: what comes now and then by
+    /// itself is left out.
+    pub async fn requests(&self, node: usize, mut does: impl AsyncFnMut()) -> [u64; NODES] {
+        let mut counts = Vec::new();
+        for _ in 0..7 {
+            *self.sent[node].lock() = [0; NODES];
+            does().await;
+            // Some are sent behind its back.
+            self.sleep_ms(2).await;
+            counts.push(*self.sent[node].lock());
+        }
+        counts.sort_unstable_by_key(|sent| sent.iter().sum::<u64>());
+        counts[counts.len() / 2]
     }
 
     pub async fn sleep_ms(&self, ms: u64) {

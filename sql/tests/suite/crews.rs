@@ -1,0 +1,248 @@
+//! A table that other nodes lead than the catalog: what statements cost, and schema changes beside them whatever happens.
+//!
+//! `CAIRN_SEEDS=100` searches longer than the suite does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_kv::seam::{Clock, Rng, Runtime};
+use cairn_kv::sim::Link;
+use cairn_raft::store::FIRST_RANGE;
+use cairn_sql::SqlState;
+use cairn_sql::session::SqlNode;
+use cairn_txn::{DbConfig, Faults};
+use parking_lot::Mutex;
+
+use crate::cluster::{Cluster, MOST_OFF_MICROS, NODES, id};
+use crate::nodes::{Client, config};
+use crate::world::Seeded;
+
+const ROWS: u64 = 12;
+
+/// Starts all nodes, with a table whose rows have a lease of their own. Returns the nodes that lead the catalog and the table, and the third one.
+async fn lead_apart(cluster: &Cluster) -> [usize; NODES] {
+    let first = cluster.up().await;
+    let nodes = [0, 1, 2].map(|number| (first + number) % NODES);
+    let db = cluster.db(first).expect("it runs");
+    let mut client = Client::new(&SqlNode::open(Arc::clone(&db)).await.expect("opens"), 1);
+    client.sql("CREATE TABLE t (id int PRIMARY KEY, width int, v int)").await;
+    client.sql(&format!("INSERT INTO t SELECT g, 3, 0 FROM generate_series(1, {ROWS}) g")).await;
+    client.sql("ALTER TABLE t SPLIT AT VALUES (0) APART").await;
+    let captain = db.store().ranges().captains().iter().copied().find(|captain| *captain != FIRST_RANGE);
+    db.relocate(captain.expect("a second one"), id(nodes[1]), &Default::default()).await.expect("moves");
+    assert_eq!(cluster.leader(1_000).await, first);
+    nodes
+}
+
+async fn connect(cluster: &Cluster, node: usize) -> Client {
+    let sql = SqlNode::open(cluster.db(node).expect("it runs")).await.expect("opens");
+    Client::new(&sql, 2 + node as u32)
+}
+
+#[test]
+fn statements_ask_the_leaseholder_of_their_table_alone() {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let [_, leads, other] = lead_apart(&cluster).await;
+        for (gateway, is_far) in [(leads, false), (other, true)] {
+            let mut client = connect(&cluster, gateway).await;
+            for level in ["serializable", "read committed"] {
+                client.sql(&format!("SET default_transaction_isolation = '{level}'")).await;
+                for (sql, requests) in [
+                    ("SELECT v FROM t WHERE id = 3", 1),
+                    ("UPDATE t SET v = v + 1 WHERE id = 3", 2),
+                    ("BEGIN; UPDATE t SET v = 1 WHERE id = 3; UPDATE t SET v = 2 WHERE id = 4; COMMIT", 3),
+                ] {
+                    let mut expected = [0; NODES];
+                    expected[leads] = if is_far { requests } else { 0 };
+                    let sent = cluster.requests(gateway, async || drop(client.sql(sql).await)).await;
+                    assert_eq!(sent, expected, "{level}: {sql}");
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn rights_and_table_locks_hold_at_the_leaseholder_of_the_table() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let [first, leads, other] = lead_apart(&cluster).await;
+        let mut owner = connect(&cluster, first).await;
+        owner.sql("CREATE ROLE clerk").await;
+        for gateway in [leads, other] {
+            let mut clerk = connect(&cluster, gateway).await;
+            clerk.sql("SET ROLE clerk; SET lock_timeout = 50").await;
+            let (read, write) = ("SELECT v FROM t WHERE id = 3", "UPDATE t SET v = 1 WHERE id = 3");
+            for sql in [read, write] {
+                owner.sql("GRANT SELECT, UPDATE ON t TO clerk").await;
+                clerk.sql(sql).await;
+                clerk.sql(sql).await;
+                owner.sql("BEGIN; LOCK TABLE t IN SHARE MODE").await;
+                let locked = clerk.run(sql).await.err().map(|error| error.state());
+                assert_eq!(locked, (sql == write).then_some(SqlState::LOCK_NOT_AVAILABLE));
+                owner.sql("COMMIT; REVOKE ALL ON t FROM clerk").await;
+                let refused = clerk.run(sql).await.expect_err("it may not");
+                assert_eq!(refused.state(), SqlState(*b"42501"), "{sql}");
+            }
+        }
+    });
+}
+
+/// The table has a fourth column, a constraint and an index from this to the next one. Each row says how many columns there are.
+const TIGHTEN: &str = "ALTER TABLE t ADD COLUMN x int NOT NULL DEFAULT 7; UPDATE t SET width = 4, v = 0; \
+    ALTER TABLE t ADD CONSTRAINT natural_v CHECK (v >= 0); CREATE INDEX by_v ON t (v)";
+const LOOSEN: &str = "SET LOCAL enable_seqscan = off; ALTER TABLE t DROP CONSTRAINT natural_v; \
+    SELECT count(*) FROM t WHERE v + 0 < 0 OR x <> 7; SELECT sum(id) FROM t WHERE v IN (0, 1, 2); \
+    DROP INDEX by_v; ALTER TABLE t DROP COLUMN x; UPDATE t SET width = 3";
+
+/// What the clients of a search have met with.
+#[derive(Default)]
+struct Met {
+    statements: u64,
+    changes: u64,
+    wrong: Vec<String>,
+}
+
+/// Runs some transaction, and looks at what it is told.
+async fn run_one(client: &mut Client, rng: &Seeded, changes: bool, met: &Mutex<Met>) {
+    let (row, v) = (1 + rng.below(ROWS), rng.below(4) as i64 - 1);
+    let sql = match rng.below(6) {
+        0..3 if changes => TIGHTEN.to_owned(),
+        _ if changes => LOOSEN.to_owned(),
+        0 | 1 => format!("SELECT * FROM t WHERE id = {row}"),
+        2 => format!("SELECT * FROM t WHERE id >= {row}"),
+        3 => {
+            format!("SELECT * FROM t WHERE id = {row}; UPDATE t SET v = {v} WHERE id IN ({row}, 13 - {row})")
+        }
+        _ => format!("UPDATE t SET v = {v} WHERE id = {row} RETURNING *"),
+    };
+    let outcome = client.run(&sql).await;
+    let mut met = met.lock();
+    let is_right = match &outcome {
+        Err(error) => !error.state().0.starts_with(b"XX"),
+        Ok(rows) if changes => {
+            met.changes += 1;
+            sql == TIGHTEN || *rows == ["0".to_owned(), (1..=ROWS).sum::<u64>().to_string()]
+        }
+        Ok(rows) => {
+            met.statements += 1;
+            let width = |row: &str| row.split('|').nth(1)?.parse::<usize>().ok();
+            let has_width = |row: &String| width(row) == Some(row.split('|').count());
+            !rows.is_empty() && rows.iter().all(has_width)
+        }
+    };
+    if !is_right {
+        met.wrong.push(format!("{sql}: {outcome:?}"));
+    }
+}
+
+/// Clients at a node until a time: one changes the schema, two work with rows.
+fn spawn_clients(cluster: &Cluster, node: usize, (seed, until_ms): (u64, u64), met: &Arc<Mutex<Met>>) {
+    let Some(db) = cluster.db(node) else { return };
+    let (met, clock) = (Arc::clone(met), Arc::clone(&cluster.outside.clock));
+    let runtime = cluster.machines[node].env.executor.runtime();
+    let goes_on = move || clock.monotonic_nanos() < until_ms * 1_000_000;
+    cluster.spawn(node, async move {
+        let sql = loop {
+            match SqlNode::open(Arc::clone(&db)).await {
+                Ok(sql) => break sql,
+                Err(_) => runtime.sleep(Duration::from_millis(20)).await,
+            }
+        };
+        for number in 0..3 {
+            let mut client = Client::new(&sql, (seed % 1_000_000) as u32 * 4 + number + 2);
+            let (rng, changes) = (Seeded::new(seed ^ u64::from(number)), number == 0);
+            let (met, goes_on, sleeps) = (Arc::clone(&met), goes_on.clone(), runtime.clone());
+            let task = async move {
+                if number == 2 {
+                    client.sql("SET default_transaction_isolation = 'read committed'").await;
+                }
+                while goes_on() {
+                    sleeps.sleep(Duration::from_millis(rng.below(if changes { 400 } else { 60 }))).await;
+                    run_one(&mut client, &rng, changes, &met).await;
+                }
+            };
+            runtime.spawn("client", Box::pin(task));
+        }
+    });
+}
+
+/// Some virtual seconds in which leases move, crews are born, and nodes die or are cut off.
+fn misfortune(seed: u64, faults: Faults) -> Met {
+    let (rng, met) = (Seeded::new(seed), Arc::new(Mutex::new(Met::default())));
+    let cluster = Cluster::new(seed, DbConfig { faults, ..config() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let until_ms = cluster.now_ms() + 4_000;
+        (0..NODES).for_each(|node| spawn_clients(&cluster, node, (rng.next_u64(), until_ms), &met));
+        while cluster.now_ms() < until_ms {
+            cluster.sleep_ms(1 + rng.below(300)).await;
+            let (one, other) = (rng.below(NODES as u64) as usize, rng.below(NODES as u64) as usize);
+            let Some(db) = cluster.db(one) else { continue };
+            let ranges = db.store().ranges();
+            let captain = ranges.captains()[rng.below(ranges.captains().len() as u64) as usize];
+            match rng.below(12) {
+                0 => {
+                    cluster.crash(one);
+                    cluster.start(one).await;
+                    spawn_clients(&cluster, one, (rng.next_u64(), until_ms), &met);
+                }
+                1 => {
+                    cluster.isolate(one);
+                    cluster.sleep_ms(rng.below(900)).await;
+                    cluster.network.heal();
+                }
+                2 => {
+                    let delay_nanos = (10_000, 10_000_000);
+                    let link = Link { lost_per_mille: 50, repeated_per_mille: 200, delay_nanos, cut: false };
+                    cluster.network.set_link(id(one), id(other), link);
+                }
+                3 | 4 => cluster.network.heal(),
+                5 => cluster.set_ahead(one, rng.below(MOST_OFF_MICROS)),
+                6 | 7 => {
+                    let split = format!("ALTER TABLE t SPLIT AT VALUES ({}) APART", 3 * rng.below(4) + 2);
+                    // These are done, or not.
+                    cluster.spawn(one, async move {
+                        if let Ok(sql) = SqlNode::open(db).await {
+                            drop(Client::new(&sql, 1).run(&split).await);
+                        }
+                    });
+                }
+                _ => cluster.spawn(one, async move {
+                    drop(db.relocate(captain, id(other), &Default::default()).await);
+                }),
+            }
+        }
+        cluster.network.heal();
+        // Enough for whoever waits, and for what the dead have left to be ended.
+        let mut locks = Vec::new();
+        for _ in 0..12 {
+            cluster.sleep_ms(1_000).await;
+            locks.push([0, 1, 2].map(|node| cluster.db(node).expect("it runs").describe_locks()));
+        }
+        assert!(locks[locks.len() - 1].iter().all(String::is_empty), "seed {seed}: {locks:#?}");
+    });
+    std::mem::take(&mut *met.lock())
+}
+
+#[test]
+fn schema_changes_are_one_after_the_other_with_statements_whatever_happens() {
+    let seeds = std::env::var("CAIRN_SEEDS").map_or(4, |seeds| seeds.parse().expect("a number"));
+    let (mut statements, mut changes) = (0, 0);
+    for seed in 0..seeds {
+        let met = misfortune(seed, Faults::default());
+        assert!(met.wrong.is_empty(), "seed {seed}: {:#?}", met.wrong);
+        (statements, changes) = (statements + met.statements, changes + met.changes);
+    }
+    println!("{statements} statements beside {changes} schema changes in {seeds} seeds");
+    assert!(statements >= 50 * seeds && changes >= 2 * seeds, "only {statements} and {changes}");
+}
+
+#[test]
+fn finds_a_schema_change_that_other_crews_are_not_told_of() {
+    let faults = Faults { unwarned_crews: true, ..Faults::default() };
+    let found = (0..10).find_map(|seed| Some((seed, misfortune(seed, faults).wrong.pop()?)));
+    println!("{found:?}");
+    assert!(found.is_some());
+}
