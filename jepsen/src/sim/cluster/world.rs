@@ -346,7 +346,7 @@ impl World {
         let records = local_keys::txn_records();
         let places = [
             ("an intent", Cf::Lock, Vec::new(), Vec::new()),
-            ("a record", Cf::Local, records.clone(), prefix_end(&records)),
+            ("a record", Cf::Local, records.to_vec(), prefix_end(&records)),
         ];
         for (node, machine) in self.machines.iter().enumerate() {
             let Some(layers) = self.layers(node) else { continue };
