@@ -32,7 +32,9 @@ pub fn explain_document(
     measured: &dyn Fn(usize) -> Measured,
     last: Measured,
 ) -> String {
-    let plan = Describer { costs, verbose, measured, number: 0 }.node(node, "");
+    let mut scans = Vec::new();
+    find_scans(node, &mut scans);
+    let plan = Describer { costs, verbose, measured, number: 0, scans }.node(node, "");
     let query: Fields = [("Plan", Value::Plan(plan))].into_iter().chain(numbers(last)).collect();
     match format {
         DocumentFormat::Json => format!("[\n  {}\n]", json(&query, 2)),
@@ -53,13 +55,17 @@ struct Describer<'a> {
     verbose: bool,
     measured: &'a dyn Fn(usize) -> Measured,
     number: usize,
+    scans: Vec<Scan<'a>>,
 }
+
+/// A node that reads a table.
+type Scan<'a> = (&'a Node, &'a TableDesc);
 
 impl Describer<'_> {
     fn node(&mut self, mut node: &Node, relationship: &str) -> Fields {
         // PostgreSQL's nodes compute what they hand on: clients look right at the top for joins, and for what may be NULL
         // behind them.
-        let (schema, output) = (&node.schema, if self.verbose { outputs(node) } else { Vec::new() });
+        let (schema, output) = (&node.schema, if self.verbose { outputs(node, &self.scans) } else { Vec::new() });
         while let Op::Project { input, .. } = &node.op {
             self.number += 1;
             node = input;
@@ -109,7 +115,7 @@ impl Describer<'_> {
             && self.verbose
         {
             // What is looked up has a node of its own there.
-            let found = outputs(node).into_iter().skip(left.schema.len()).collect();
+            let found = outputs(node, &self.scans).into_iter().skip(left.schema.len()).collect();
             plans.push(vec![
                 ("Node Type", text("Index Scan")),
                 ("Parent Relationship", text("Inner")),
@@ -123,11 +129,24 @@ impl Describer<'_> {
     }
 }
 
-/// What a node hands on, columns with their tables.
-fn outputs(node: &Node) -> Vec<String> {
+fn find_scans<'a>(node: &'a Node, scans: &mut Vec<Scan<'a>>) {
+    crate::exec::children(node).into_iter().for_each(|child| find_scans(child, scans));
+    if let Op::TableScan { table, .. } | Op::LookupJoin { table, .. } = &node.op {
+        scans.push((node, &**table));
+    }
+}
+
+/// What a node hands on, columns with their tables. One that is read again has a number then: clients tell by these names which
+/// side of a join a column is of.
+fn outputs(node: &Node, scans: &[Scan<'_>]) -> Vec<String> {
+    let outputs = |node: &Node| outputs(node, scans);
     let own: Vec<String> = (0..node.schema.len()).map(|i| column_name(&node.schema, i)).collect();
     let of_table = |table: &TableDesc| {
-        let table = quote_identifier(&table.name);
+        let before = scans.iter().take_while(|(other, _)| !std::ptr::eq(*other, node));
+        let table = match before.filter(|(_, other)| other.name == table.name).count() {
+            0 => quote_identifier(&table.name),
+            number => quote_identifier(&format!("{}_{number}", table.name)),
+        };
         own.iter().map(|name| format!("{table}.{name}")).collect::<Vec<_>>()
     };
     match &node.op {

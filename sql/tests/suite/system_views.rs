@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::nodes::{Client, with_node};
 use cairn_sql::batch::Column;
 use cairn_sql::catalog::system::{
     CatalogSource, Row, Rows, SequenceEntry, SessionEntry, SettingEntry, SystemView, all_views,
@@ -270,4 +271,20 @@ fn regclass_reads_and_writes_names() {
     assert_eq!(view.as_i64(), Some(1259));
     let error = parse_text("nothing", regclass, &context.text).unwrap_err();
     assert_eq!(error.to_string(), "42P01: relation \"nothing\" does not exist");
+}
+
+/// sqlx finds out by these names what may be NULL.
+#[test]
+fn the_sides_of_a_join_of_a_table_with_itself_are_told_apart() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE TABLE staff (id int PRIMARY KEY, boss int, name text NOT NULL)").await;
+        for filter in ["true", "s.id = 1"] {
+            let query = format!("SELECT s.name, b.name FROM staff s LEFT JOIN staff b ON b.id = s.boss WHERE {filter}");
+            let plan = client.sql(&format!("EXPLAIN (VERBOSE, FORMAT JSON) {query}")).await.concat();
+            let output = plan.lines().find(|line| line.contains("Output")).expect("it is verbose");
+            assert!(output.contains("staff.name") && output.contains("staff_1.name"), "{plan}");
+        }
+        client.0.close().await;
+    });
 }
