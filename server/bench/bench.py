@@ -161,16 +161,23 @@ def pgbench(args, peers, name, script, mode, clients):
 
 
 def encrypted(args, cairn):
-    """Cairn with TLS beside itself without, at the last scale. What a tenth is has to show through the noise: runs are short, and
-    as many more."""
-    rates = {"disable": [], "require": []}
+    """Cairn with TLS beside itself without, at the last scale: what the clients get, who share the processors and encrypt, too,
+    and what the node spends. A tenth has to show through the noise: runs are short, and as many more."""
+    rates, micros = {"disable": [], "require": []}, {"disable": [], "require": []}
     for run in range(args.runs * args.seconds):
         for sslmode in sorted(rates, reverse=run % 2 == 1):
-            rates[sslmode].append(cairn.pgbench("-S", "-M", "prepared", "-c", "8", "-j", "2", "-T", "1", sslmode=sslmode))
-    plain, tls = (statistics.median(found) for found in rates.values())
-    name = "TLS, select-only, prepared, 8 clients"
-    progress(f"{name}: {rates} ratio {tls / plain:.2f}")
-    return {"name": name, "plain": plain, "tls": tls, "ratio": round(tls / plain, 3), "wanted": wanted(name)}
+            before = replicated.cpu_seconds(cairn.process.pid)
+            rate = cairn.pgbench("-S", "-M", "prepared", "-c", "8", "-j", "2", "-T", "1", sslmode=sslmode)
+            rates[sslmode].append(rate)
+            micros[sslmode].append((replicated.cpu_seconds(cairn.process.pid) - before) / rate * 1e6)
+    rows = []
+    for unit, values, power in [("a second", rates, 1), ("the node's µs for each", micros, -1)]:
+        name = f"TLS, select-only, prepared, 8 clients, {unit}"
+        plain, tls = (statistics.median(found) for found in values.values())
+        ratio = round((tls / plain) ** power, 3)
+        progress(f"{name}: {values} ratio {ratio:.2f}")
+        rows.append({"name": name, "plain": plain, "tls": tls, "ratio": ratio, "wanted": wanted(name)})
+    return rows
 
 
 def count(args, peers):
@@ -203,14 +210,13 @@ def report(args, results):
     for row in [*(row for kind in kinds for row in results[kind]), results["count"]]:
         digits = 2 if row["postgres"] < 100 else 0
         lines.append(f"| {row['name']} | {row['postgres']:,.{digits}f} | {row['cairn']:,.{digits}f} | {verdict(row)} |")
-    tls = results["tls"]
     lines += [
         "",
         f"Cairn beside itself, median of {args.runs * args.seconds} runs of 1 s, interleaved:",
         "",
         "| what | plain | encrypted | ratio | wanted |",
         "|---|---:|---:|---:|---:|",
-        f"| {tls['name']} | {tls['plain']:,.0f} | {tls['tls']:,.0f} | {verdict(tls)} |",
+        *(f"| {row['name']} | {row['plain']:,.1f} | {row['tls']:,.1f} | {verdict(row)} |" for row in results["tls"]),
         "",
         f"First row after the start of an empty node, psql's own start included: {results['first_row_seconds'] * 1000:.0f} ms.",
         f"Resident after it: {results['idle_mib']:.0f} MiB.",

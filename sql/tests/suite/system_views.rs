@@ -280,7 +280,9 @@ fn the_sides_of_a_join_of_a_table_with_itself_are_told_apart() {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE staff (id int PRIMARY KEY, boss int, name text NOT NULL)").await;
         for filter in ["true", "s.id = 1"] {
-            let query = format!("SELECT s.name, b.name FROM staff s LEFT JOIN staff b ON b.id = s.boss WHERE {filter}");
+            let query = format!(
+                "SELECT s.name, b.name FROM staff s LEFT JOIN staff b ON b.id = s.boss WHERE {filter}"
+            );
             let plan = client.sql(&format!("EXPLAIN (VERBOSE, FORMAT JSON) {query}")).await.concat();
             let output = plan.lines().find(|line| line.contains("Output")).expect("it is verbose");
             assert!(output.contains("staff.name") && output.contains("staff_1.name"), "{plan}");
