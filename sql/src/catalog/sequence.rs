@@ -22,6 +22,9 @@ use crate::{Result, SqlError, SqlState};
 /// How many values are taken at a time, as many as PostgreSQL logs ahead.
 const BLOCK: u64 = 32;
 
+/// How many at most where sessions wait for one another: none of them gets on during the commit that takes a block.
+const LARGEST_BLOCK: u64 = 1024;
+
 /// Stored in place of a state that a sequence has left.
 const MOVED: &[u8] = &[2];
 
@@ -38,6 +41,10 @@ pub struct Sequences {
 struct AtHand {
     /// One takes values, or sets them, at a time.
     refill: Arc<tokio::sync::Mutex<()>>,
+    /// Somebody has had to wait for that since the last block was asked for.
+    was_awaited: bool,
+    /// How many values that was for.
+    block: u64,
     /// Values to hand out, in order. More than one block where the sequence cycles: what is left
     /// before its limit, and what follows behind.
     blocks: VecDeque<Block>,
@@ -65,6 +72,14 @@ impl AtHand {
             return 0;
         }
         self.blocks.iter().map(|block| block.left).sum()
+    }
+
+    /// How many values to take next. What a crash skips stays a small part of all that there are.
+    fn next_block(&mut self, sequence: &SequenceDesc) -> u64 {
+        let all = sequence.max.abs_diff(sequence.min) / sequence.increment.unsigned_abs().max(1);
+        let block = if std::mem::take(&mut self.was_awaited) { self.block * 4 } else { self.block / 2 };
+        self.block = block.min(LARGEST_BLOCK).min(all / LARGEST_BLOCK).max(BLOCK);
+        self.block
     }
 
     fn hand_out(&mut self) -> Option<i64> {
@@ -126,14 +141,21 @@ impl Sequences {
             return Ok(());
         }
         let refill = self.refill(sequence.state);
-        let _refill = refill.lock().await;
+        let _refill = match refill.try_lock() {
+            Ok(turn) => turn,
+            Err(_) => {
+                self.in_use.lock().entry(sequence.state).or_default().was_awaited = true;
+                refill.lock().await
+            }
+        };
         let key = state_key(sequence.state);
         loop {
             let have = at_hand();
             if have >= n {
                 return Ok(());
             }
-            let want = (n - have).max(BLOCK);
+            let block = self.in_use.lock().entry(sequence.state).or_default().next_block(sequence);
+            let want = (n - have).max(block);
             let taken = update_key(db, options, &key, &mut |stored| {
                 let state = SequenceState::decode(stored, sequence)?;
                 Ok(match state.take(sequence, want) {

@@ -65,7 +65,8 @@ impl Describer<'_> {
     fn node(&mut self, mut node: &Node, relationship: &str) -> Fields {
         // PostgreSQL's nodes compute what they hand on: clients look right at the top for joins, and for what may be NULL
         // behind them.
-        let (schema, output) = (&node.schema, if self.verbose { outputs(node, &self.scans) } else { Vec::new() });
+        let (schema, output) =
+            (&node.schema, if self.verbose { outputs(node, &self.scans) } else { Vec::new() });
         while let Op::Project { input, .. } = &node.op {
             self.number += 1;
             node = input;

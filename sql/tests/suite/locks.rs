@@ -600,3 +600,29 @@ fn a_statement_of_execute_keeps_its_parameters_where_another_node_has_changed_it
         assert_eq!(futures_util::join!(sql(&mut caller, "SELECT f()"), changes).0, [[4]]);
     });
 }
+
+/// What another node gets next shows how many values one has taken.
+#[test]
+fn sessions_that_wait_for_a_sequence_take_more_of_its_values_at_a_time() {
+    with_nodes(1, |_, [near, far]| async move {
+        let mut other = session(&near, 1);
+        sql(&mut other, "CREATE SEQUENCE alone; CREATE SEQUENCE shared; CREATE SEQUENCE few MAXVALUE 30000")
+            .await;
+        for (sequence, sessions, is_more) in [("alone", 1, false), ("shared", 8, true), ("few", 8, false)] {
+            let next = format!("SELECT nextval('{sequence}')");
+            let (far, next) = (&far, &next);
+            let draws = (1..=sessions).map(|id| async move {
+                let (mut own, mut values) = (session(far, id), Vec::new());
+                for _ in 0..400 / sessions {
+                    values.push(sql(&mut own, next).await[0][0]);
+                }
+                values
+            });
+            let mut values = futures_util::future::join_all(draws).await.concat();
+            values.sort_unstable();
+            assert_eq!(values, (1..=400).collect::<Vec<i64>>(), "{sequence}");
+            let behind = sql(&mut other, next).await[0][0];
+            assert_eq!(behind > 400 + 32, is_more, "{sequence}: {behind}");
+        }
+    });
+}
