@@ -24,6 +24,7 @@ use cairn_raft::store::MAX_COMMAND_BYTES;
 use smallvec::smallvec;
 
 use super::buffer::{Entry, Values, Written};
+use super::circles::unless_in_circle;
 use super::held_locks::{HeldLock, Released};
 use super::participant::{Parts, Terms};
 use crate::leaseholder::commit::TxnIdentity;
@@ -287,7 +288,9 @@ impl Txn {
     async fn flush_part(&mut self, part: &[(Bytes, Entry)], condition: Condition) -> Result<(), TxnError> {
         let terms = self.terms(condition);
         let Parts { participant, asking, locks, points, .. } = self.parts();
-        participant.write_intents(&asking, locks, part, points, terms).await
+        // It waits for keys that it has not locked.
+        let written = participant.write_intents(&asking, locks, part, points, terms);
+        Box::pin(unless_in_circle(asking.db, asking.options, written)).await
     }
 
     /// Commits a transaction that has intents.

@@ -311,3 +311,26 @@ fn a_circle_is_broken_soon_however_long_the_younger_has_waited() {
         });
     }
 }
+
+#[test]
+fn a_circle_is_broken_of_those_who_lay_intents_without_locks() {
+    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1, ..DbConfig::default() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let writes = async |session: u64, first: &'static str, second: &'static str| {
+            let mut txn = cluster.db(0).expect("it runs").begin(TxnOptions { session, ..TxnOptions::default() });
+            txn.insert_new(vec![(bytes(first), bytes("new"))]).await.expect("free");
+            cluster.sleep_ms(10).await;
+            let outcome = txn.insert_new(vec![(bytes(second), bytes("new"))]).await;
+            txn.rollback().await;
+            outcome
+        };
+        let both = async { futures_util::join!(writes(1, "a", "t"), writes(2, "t", "a")) };
+        let (older, younger) = tokio::select! {
+            biased;
+            outcomes = both => outcomes,
+            () = cluster.sleep_ms(1_000) => panic!("they wait for ever"),
+        };
+        assert!(older.is_ok() && matches!(younger, Err(TxnError::Deadlock { .. })), "{older:?}, {younger:?}");
+    });
+}
