@@ -518,13 +518,23 @@ impl Txn {
             wants_snapshot: self.wants_snapshot,
             statement_has_read: true,
         };
-        (self.read_ts, self.wants_snapshot) = (ts, false);
+        self.read_at(ts);
+        self.wants_snapshot = false;
         left
+    }
+
+    /// Reads at `ts`, for a look or behind one. The snapshot of SERIALIZABLE is where it looks, and may have moved on since, as a look can
+    /// meet another leaseholder ([`crate::gateway::sides`]): it never goes back.
+    fn read_at(&mut self, ts: Timestamp) {
+        if self.options.isolation != Isolation::Serializable {
+            self.read_ts = ts;
+        }
     }
 
     /// Ends [`Txn::look_at`].
     pub fn look_back(&mut self, left: Left) {
-        (self.read_ts, self.wants_snapshot) = (left.read_ts, left.wants_snapshot);
+        self.read_at(left.read_ts);
+        self.wants_snapshot = left.wants_snapshot;
         self.statement_has_read = left.statement_has_read;
         self.remembers_looks = false;
     }

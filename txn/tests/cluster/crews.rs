@@ -334,3 +334,20 @@ fn a_circle_is_broken_of_those_who_lay_intents_without_locks() {
         assert!(older.is_ok() && matches!(younger, Err(TxnError::Deadlock { .. })), "{older:?}, {younger:?}");
     });
 }
+
+#[test]
+fn a_snapshot_that_has_moved_in_a_look_stays_there() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (reader, writer) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
+        let mut txn = cluster.db(reader).expect("it runs").begin(TxnOptions::default());
+        txn.get(b"a").await.expect("readable");
+        let now = txn.newest().await.expect("nothing has changed");
+        put_blindly(cluster.db(writer).expect("it runs"), &["t"]).await.expect("nobody is in its way");
+        let left = txn.look_at(now, true);
+        let looked = txn.get(b"t").await.expect("readable");
+        txn.look_back(left);
+        assert_eq!(txn.get(b"t").await.expect("readable"), looked);
+    });
+}
