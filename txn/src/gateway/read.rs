@@ -93,6 +93,8 @@ impl Txn {
     /// change it, but it has to be there when a SERIALIZABLE transaction commits. Nor are those waited for who have locked it and
     /// leave it where it is.
     pub async fn get_to_insert(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
+        // Locks are counted where this one will be.
+        self.turn_to(key)?;
         let held = self.locks.count();
         let timeout = self.set_lock_timeout(Some(Duration::ZERO));
         let found = self.get_newest(key).await;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::sim::Link;
@@ -349,5 +350,21 @@ fn a_snapshot_that_has_moved_in_a_look_stays_there() {
         let looked = txn.get(b"t").await.expect("readable");
         txn.look_back(left);
         assert_eq!(txn.get(b"t").await.expect("readable"), looked);
+    });
+}
+
+#[test]
+fn an_insertion_that_finds_its_key_taken_keeps_an_earlier_lock_on_it() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let db = cluster.db(0).expect("it runs");
+        put_blindly(Arc::clone(&db), &["t"]).await.expect("nobody is in its way");
+        let mut txn = db.begin(TxnOptions::default());
+        txn.get_for_update(b"t").await.expect("free");
+        txn.get(b"a").await.expect("readable");
+        assert!(txn.get_to_insert(b"t").await.expect("its own").is_some());
+        let mut other = db.begin(TxnOptions { lock_timeout: Some(Duration::ZERO), ..TxnOptions::default() });
+        assert!(matches!(other.get_for_update(b"t").await, Err(TxnError::LockTimeout)));
     });
 }
