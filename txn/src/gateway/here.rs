@@ -106,6 +106,7 @@ impl Here {
         at: Timestamp,
         out: &mut Vec<u8>,
     ) -> Result<Point, TxnError> {
+        self.leaseholder.check_key(key)?;
         if let Some(exists) = self.own_intent(asking, key, out)? {
             return Ok(Point { exists, stamp: Stamp(0), is_own: true, read_ts: at });
         }
@@ -132,6 +133,7 @@ impl Here {
         {
             return Ok(());
         }
+        self.leaseholder.check_span(&scan.start, &scan.end)?;
         let cancel = &asking.options.cancel;
         self.leaseholder.admit_scan(&scan.start, &scan.end, read_ts, self.own(), cancel).await?;
         self.admitted = Some((scan.start.clone(), scan.end.clone(), read_ts));
@@ -148,6 +150,7 @@ impl Here {
     ) -> Result<Shown, TxnError> {
         let cancel = &asking.options.cancel;
         let Chunk { rows, resume } = if asking.searches {
+            self.leaseholder.check_span(&scan.start, &scan.end)?;
             let (span, own) = ((&scan.start[..], &scan.end[..]), self.holder.as_ref());
             let passed = Box::pin(self.leaseholder.admit_search(span, read_ts, own, cancel)).await?;
             let mut row = |key: &[u8], value: &[u8]| passed.has(key) || row(key, value);
@@ -199,6 +202,7 @@ impl Here {
         keys: &[Bytes],
         wanted: Wanted,
     ) -> Result<Vec<u32>, TxnError> {
+        keys.iter().try_for_each(|key| self.leaseholder.check_key(key))?;
         let (own, cancel) = (self.own_intents(asking, asking.seq), &asking.options.cancel);
         let locked = self.leaseholder.lock_some(self.who, own, locks, keys, wanted, cancel).await?;
         Ok(locked.into_iter().map(|(position, _)| position).collect())
@@ -212,6 +216,7 @@ impl Here {
         read_ts: Timestamp,
         out: &mut Vec<u8>,
     ) -> Result<LockedPoint, TxnError> {
+        self.leaseholder.check_key(key)?;
         if let Some(exists) = self.own_intent(asking, key, out)? {
             let (ts, stamp) = (Timestamp::ZERO, Stamp(0));
             return Ok(LockedPoint {

@@ -291,13 +291,15 @@ impl Leaseholder {
         Ok(self.held_by_other(who, None, writes)?.is_none().then_some(latch))
     }
 
-    /// The first of some latched writes whose key another transaction has, though this one has not locked it.
+    /// The first of some latched writes whose key another transaction has, though this one has not locked it. Fails for keys of
+    /// another crew.
     fn held_by_other(
         &self,
         who: Requester,
         own: Option<&Arc<IntentHolder>>,
         writes: &[KeyWrite],
     ) -> Result<Option<usize>, TxnError> {
+        writes.iter().try_for_each(|write| self.check_key(&write.key))?;
         for (index, write) in writes.iter().enumerate().filter(|(_, write)| !write.locked) {
             let strength = needed_for(&write.values);
             if self.locks.is_held_against(who.owner, &write.key, write.hash, strength)

@@ -1,14 +1,16 @@
 //! The keys of a leaseholder: those of its crew ([`crate::crews`]).
 //!
 //! They are the same for its whole tenure. Whoever has a range split apart gives the lease up first; so whatever was read and
-//! locked under it was of these keys, and nobody else could change them meanwhile (R23). Requests of this node's own gateway are for its
-//! keys, as the gateway has read the same descriptors, or later ones, and then the tenure is over. Those of others may be late.
+//! locked under it was of these keys, and nobody else could change them meanwhile (R23). A gateway may ask for others: its descriptors
+//! may be late or, while a snapshot of a range that has split comes in, lack some keys. So may this node's own.
 
 use bytes::Bytes;
 use cairn_kv::version::in_span;
 use cairn_raft::{RangeId, Ranges};
 
 use super::Leaseholder;
+use super::commit::changed_leaseholder;
+use crate::TxnError;
 use crate::wire::{Body, Reads, Span, Write};
 
 /// Where there are several crews, the keys of one.
@@ -93,6 +95,17 @@ impl Leaseholder {
     /// Whether all keys of `[start, end)` are its own.
     pub fn has_span(&self, start: &[u8], end: &[u8]) -> bool {
         self.keys.as_ref().is_none_or(|keys| keys.have_span(start, end))
+    }
+
+    /// Fails unless a key is its own: the gateway looks again.
+    #[inline]
+    pub fn check_key(&self, key: &[u8]) -> Result<(), TxnError> {
+        if self.has_key(key) { Ok(()) } else { Err(changed_leaseholder()) }
+    }
+
+    /// The same for all keys of `[start, end)`.
+    pub fn check_span(&self, start: &[u8], end: &[u8]) -> Result<(), TxnError> {
+        if self.has_span(start, end) { Ok(()) } else { Err(changed_leaseholder()) }
     }
 
     /// What of `[start, end)` is its own.

@@ -59,7 +59,7 @@ impl Leaseholder {
         self.check_may_lay()?;
         let BlockRequest { holder, isolation, read_ts, rows, seq, absent, patience } = request;
         let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(true) };
-        if holder.has_written(first, last) {
+        if holder.has_written(first, last) || !self.has_span(first, &behind(last)) {
             return Ok(false);
         }
         unless_canceled(patience.cancel, self.make_room()).await??;
