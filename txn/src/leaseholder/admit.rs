@@ -104,9 +104,15 @@ impl Leaseholder {
                     Standing::InTheWay => self.unless_over(cancel, set.leaves(held_at)).await?,
                 }
             },
-            Obstacle::Commit(holder, _) if is_even(holder.commits_at()) => Err(changed(b"")),
             Obstacle::Commit(holder, until) => {
                 let at = holder.commits_at();
+                if is_even(at) {
+                    return Err(changed(b""));
+                }
+                if at > ts {
+                    // It was raised since it was met, and may wait for this one.
+                    return Ok(());
+                }
                 self.unless_over(cancel, holder.has_come_or_left(until, at)).await?;
                 if holder.is_lost() { Err(self.outcome_unknown()) } else { Ok(()) }
             }

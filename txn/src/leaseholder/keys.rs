@@ -74,7 +74,7 @@ impl Keys {
             // That something is not there says who has to know.
             Body::Decide(decide) => self.have(&decide.identity.anchor),
             Body::FindCommit(find) => self.have(&find.identity.anchor),
-            Body::AskOutcome(identity) => self.have(&identity.anchor),
+            Body::AskOutcome(asked) => self.have(&asked.identity.anchor),
             Body::AskIntents(asked) => asked.keys.iter().all(|key| self.have(key)),
             Body::Split(split) | Body::SplitApart(split) | Body::Merge(split) => self.have(&split.key),
             Body::Clear(clear) => span(&clear.span),

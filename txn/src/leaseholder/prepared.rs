@@ -29,7 +29,8 @@
 //! Who prepares waits for nobody while it has latches anywhere: where others are in its way it lets go of all, waits there, and begins anew. Who settles
 //! waits only for those that are held at lower timestamps, at each leaseholder at once. One that is held lower there than where it will
 //! commit is raised soon, as settling it waits for nothing before that; then who waits for it looks again. With equal timestamps, which
-//! two clocks can have given out, each would wait for the other: such a commit fails.
+//! two clocks can have given out, each would wait for the other: such a commit fails. What an earlier leaseholder has left may be held too low, and is
+//! never raised: so the anchor that is asked for it gives the transaction up, unless it is being decided.
 //!
 //! # Who dies
 //!
@@ -84,7 +85,7 @@ use crate::crews::parts_of;
 use crate::gateway::held_locks::HeldLock;
 use crate::gateway::read_set::ReadSet;
 use crate::wire::convert::{flatten, intervals, malformed};
-use crate::wire::{Body, Conclude, Ended, NodeId, Outcome, Span, Staging};
+use crate::wire::{AskOutcome, Body, Conclude, Ended, NodeId, Outcome, Span, Staging};
 use crate::{CancelToken, Isolation, TxnError};
 
 /// Between two attempts where another leaseholder, or most replicas, are out of reach.
@@ -617,7 +618,8 @@ impl Leaseholder {
         let (identity, never) = (&prepared.identity, CancelToken::default());
         while !self.is_over() {
             let crew = self.db.upgrade().map(|db| db.crew(db.captain_of(&identity.anchor)))?;
-            let asked = crew.link.look(None, Body::AskOutcome(identity.into()), None, &never);
+            let ask = AskOutcome { identity: identity.into(), is_urgent: prepared.ignored.is_none() };
+            let asked = crew.link.look(None, Body::AskOutcome(ask), None, &never);
             match self.unless_over(&never, asked).await {
                 Ok(Ok(reply)) => {
                     if let Outcome::Ended(ended) = reply.outcome {

@@ -193,8 +193,12 @@ impl Leaseholder {
                 let found = self.find_commit(&find.identity).await?;
                 return self.confirm_newest(&never).await.map(|()| found);
             }
-            Body::AskOutcome(identity) => {
-                return self.outcome_of(&TxnIdentity::try_from(&identity)?).await.map(Outcome::Ended);
+            Body::AskOutcome(asked) => {
+                let identity = TxnIdentity::try_from(&asked.identity)?;
+                if asked.is_urgent {
+                    self.stop_laying(&identity.txn_id).await?;
+                }
+                return self.outcome_of(&identity).await.map(Outcome::Ended);
             }
             Body::AskIntents(asked) => return self.answer_for_intents(&asked).await.map(Outcome::AreThere),
             Body::Conclude(word) => return self.take_conclusion(&word).await.map(|()| DONE),

@@ -203,7 +203,7 @@ pub enum Body {
     Decide(Decide),
     /// How a transaction has ended whose anchor is here.
     #[prost(message, tag = "42")]
-    AskOutcome(Identity),
+    AskOutcome(AskOutcome),
     /// What a transaction that has committed elsewhere has here is to take effect.
     #[prost(message, tag = "43")]
     Conclude(Conclude),
@@ -227,6 +227,17 @@ pub struct Prepare {
     /// Rolled-back sequence numbers of these, as pairs first, last.
     #[prost(uint32, repeated, tag = "4")]
     pub ignored: Vec<u32>,
+}
+
+/// See [`Body::AskOutcome`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AskOutcome {
+    /// The transaction.
+    #[prost(message, required, tag = "1")]
+    pub identity: Identity,
+    /// Who asks does not know at which timestamp it is to commit: it must not be waited for, unless it is being decided.
+    #[prost(bool, tag = "2")]
+    pub is_urgent: bool,
 }
 
 /// See [`Outcome::Ended`].
