@@ -194,7 +194,15 @@ fn misfortune(seed: u64, faults: Faults, apart: bool) -> Result<(usize, u64), Vi
     let weather = Arc::new(weather);
     let Weather { max_buffer_bytes, max_locks, .. } = *weather;
     let parallel_commit = seed % 4 != 3;
-    let config = DbConfig { max_buffer_bytes, max_locks, parallel_commit, faults, ..DbConfig::default() };
+    let resolve_lag_micros = if apart && seed.is_multiple_of(3) { 20_000 } else { 0 };
+    let config = DbConfig {
+        max_buffer_bytes,
+        max_locks,
+        resolve_lag_micros,
+        parallel_commit,
+        faults,
+        ..DbConfig::default()
+    };
     let cluster = Cluster::new(seed, config);
     let log = Arc::new(if apart { Log::apart() } else { Log::default() });
     let parts = if apart { vec![client::key(2), client::key(5)] } else { Vec::new() };

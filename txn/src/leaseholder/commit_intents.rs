@@ -137,6 +137,13 @@ impl Leaseholder {
         }
     }
 
+    /// Leaves others time to meet intents that are not resolved ([`crate::DbConfig::resolve_lag_micros`]).
+    pub(super) async fn lag_behind_commit(&self) {
+        if !self.resolve_lag.is_zero() {
+            self.store.env().runtime.sleep(self.resolve_lag).await;
+        }
+    }
+
     /// Aborts a transaction with intents, unless it is being ended: removes them. Who awaits the answer
     /// knows them gone; a closed channel means that the node is stopping, and recovery aborts.
     pub fn abort_intents(
@@ -192,9 +199,7 @@ pub(super) async fn decide(
             leaseholder.committed(commit_ts);
             drop(counted);
             tell(Ok(commit_ts));
-            if !leaseholder.resolve_lag.is_zero() {
-                leaseholder.store.env().runtime.sleep(leaseholder.resolve_lag).await;
-            }
+            leaseholder.lag_behind_commit().await;
             end(leaseholder, holder, &spans, (commit_ts, &ignored_seqs), !elsewhere.is_empty()).await;
             if !elsewhere.is_empty() {
                 Arc::clone(leaseholder)

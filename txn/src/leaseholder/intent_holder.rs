@@ -375,10 +375,18 @@ impl IntentHolder {
     }
 
     /// Waits until its intents are resolved, for the sake of those of `later`: there is no hurry unless somebody waits for
-    /// these.
+    /// these. Of one that has not committed it waits for the decision only, behind which it may be the later one.
     pub async fn makes_way(&self, later: &Arc<IntentHolder>) {
-        self.later.lock().push(Arc::downgrade(later));
-        self.comes(Until::Finished, Timestamp::ZERO).await;
+        let status = *self.status.lock();
+        match (status, later.committed()) {
+            (Status::Committed(at), Some(ts)) if at < ts => {
+                self.later.lock().push(Arc::downgrade(later));
+                self.comes(Until::Finished, Timestamp::ZERO).await;
+            }
+            // Once it is raised it may wait for the later one.
+            (Status::Committing(at), Some(ts)) if at < ts => self.comes(Until::Decided, at).await,
+            _ => {}
+        }
     }
 
     /// Completes when it has come so far, or is lost.
@@ -567,11 +575,16 @@ impl IntentHolders {
         committed.into_iter().map(|(_, holder)| holder).collect()
     }
 
-    /// One that has committed before `ts` and may have intents on keys of `holder`: it is resolved before.
+    /// One that has committed before `ts`, or of which that is not known here yet, and may have intents on keys of `holder`: it is resolved
+    /// before. Those of the same timestamp, which two leaseholders can have chosen, share no key.
     pub fn earlier(&self, holder: &Arc<IntentHolder>, ts: Timestamp) -> Option<Arc<IntentHolder>> {
         let (low, high) = holder.written_bounds()?;
-        let earlier = self.committed(&low, &behind(&high), ts);
-        earlier.into_iter().find(|other| !Arc::ptr_eq(other, holder))
+        let is_earlier = |other: &&Arc<IntentHolder>| {
+            let status = *other.status.lock();
+            matches!(status, Status::Committing(at) | Status::Committed(at) if at < ts)
+                && other.may_overlap(&low, &behind(&high))
+        };
+        self.holders.read().iter().find(is_earlier).map(Arc::clone)
     }
 
     /// Whether all others that may have intents in `[start, end)` have committed at or below `known`.

@@ -749,6 +749,7 @@ async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended:
                 leaseholder.committed(Timestamp(commit_ts));
             }
             drop(counted);
+            leaseholder.lag_behind_commit().await;
             let outcome = (Timestamp(commit_ts), &ignored[..]);
             commit_intents::end(&leaseholder, holder, &holder.spans(), outcome, false).await;
             return leaseholder.forget(&prepared, holder.is_lost());

@@ -75,23 +75,23 @@ pub async fn recover(
     let staging: BTreeMap<TxnId, &TxnRecord> =
         staging.map(|((_, txn_id), record)| (*txn_id, record)).collect();
     let (mut all, mut going_on, mut taken_up) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-    for (txn_id, mut unfinished) in find_unfinished(leaseholder, &staging)? {
+    let found = find_unfinished(leaseholder, &staging)?;
+    // Blocks may lie on intents of which only another crew knows that they are committed. So these are known before anything is resolved, and
+    // asked for when all else is: then each waits for those before it.
+    let (has_blocks, mut doubted) =
+        (found.values().any(|unfinished| !unfinished.blocks.is_empty()), Vec::new());
+    for (txn_id, mut unfinished) in found {
         if awaited.contains(&txn_id) && committed(&unfinished).is_none() {
             going_on.insert(txn_id, unfinished);
         } else if let Some((keys, write_ts)) = unfinished.in_doubt.take() {
             taken_up.insert(txn_id);
-            if unfinished.is_large() {
+            let staging = staging.get(&txn_id).copied().cloned();
+            if staging.is_none() && (has_blocks || unfinished.is_large()) {
                 let Unfinished { identity, spans, samples, blocks, .. } = unfinished;
                 let (who, spans) = (nobody(leaseholder), (&spans[..], samples));
-                let holder = leaseholder.holders.doubt(identity, who, spans, blocks, write_ts);
-                leaseholder.recall_many(holder);
+                doubted.push(leaseholder.holders.doubt(identity, who, spans, blocks, write_ts));
             } else {
-                leaseholder.recall(
-                    unfinished.identity,
-                    keys,
-                    write_ts,
-                    staging.get(&txn_id).copied().cloned(),
-                );
+                leaseholder.recall(unfinished.identity, keys, write_ts, staging);
             }
         } else {
             all.push(unfinished);
@@ -115,6 +115,7 @@ pub async fn recover(
         let last = others_need.is_none().then(|| TxnRecord::remove(&unfinished.identity));
         leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), last, None).await?;
     }
+    doubted.into_iter().for_each(|holder| leaseholder.recall_many(holder));
     // Records whose intents are gone: the stop came between. Or, of staging ones, those have never come.
     let left = read_records(leaseholder)?.into_iter().filter(|((_, txn_id), record)| {
         let goes_on = awaited.contains(txn_id) && record.status() == RecordStatus::Pending;

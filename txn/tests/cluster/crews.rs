@@ -319,7 +319,8 @@ fn a_circle_is_broken_of_those_who_lay_intents_without_locks() {
     cluster.run(async {
         lead_apart(&cluster).await;
         let writes = async |session: u64, first: &'static str, second: &'static str| {
-            let mut txn = cluster.db(0).expect("it runs").begin(TxnOptions { session, ..TxnOptions::default() });
+            let mut txn =
+                cluster.db(0).expect("it runs").begin(TxnOptions { session, ..TxnOptions::default() });
             txn.insert_new(vec![(bytes(first), bytes("new"))]).await.expect("free");
             cluster.sleep_ms(10).await;
             let outcome = txn.insert_new(vec![(bytes(second), bytes("new"))]).await;
@@ -366,5 +367,38 @@ fn an_insertion_that_finds_its_key_taken_keeps_an_earlier_lock_on_it() {
         assert!(txn.get_to_insert(b"t").await.expect("its own").is_some());
         let mut other = db.begin(TxnOptions { lock_timeout: Some(Duration::ZERO), ..TxnOptions::default() });
         assert!(matches!(other.get_for_update(b"t").await, Err(TxnError::LockTimeout)));
+    });
+}
+
+#[test]
+fn blocks_that_lie_on_intents_in_doubt_are_resolved_behind_them() {
+    let cluster = Cluster::new(1, DbConfig { resolve_lag_micros: 1_000_000, ..DbConfig::default() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (anchor, below, next) = (
+            cluster.server_of(b"a", 0).await,
+            cluster.server_of(b"m", 0).await,
+            cluster.server_of(b"t", 0).await,
+        );
+        let keys: Vec<Bytes> = (0..4).map(|number| bytes(&format!("m/rows/of/one/table/{number}"))).collect();
+        let db = cluster.db(below).expect("it runs");
+        let mut first = db.begin(TxnOptions::default());
+        let rows = std::iter::once(bytes("a")).chain(keys.clone()).map(|key| (key, bytes("first")));
+        first.insert_new(rows.collect()).await.expect("free");
+        first.commit().await.expect("nobody is in its way");
+        cluster.sleep_ms(10).await;
+        let mut second = db.begin(TxnOptions::default());
+        second
+            .change_seen(keys.iter().map(|key| (key.clone(), Some(bytes("second")))).collect())
+            .await
+            .expect("as seen");
+        second.commit().await.expect("nobody is in its way");
+        cluster.network.set_link(id(next), id(anchor), delayed(100));
+        assert!(cluster.cede_key(b"m", next).await);
+        cluster.sleep_ms(4_000).await;
+        let mut txn = db.begin(TxnOptions::default());
+        for key in &keys {
+            assert_eq!(txn.get(key).await.expect("readable"), Some(bytes("second")));
+        }
     });
 }
