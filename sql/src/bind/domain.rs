@@ -11,9 +11,9 @@ use crate::catalog::{CatalogReader, Oid};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::program::evaluate_constant;
 use crate::expr::{EvalContext, Scalar};
-use crate::func::BELONGS;
+use crate::func::{BELONGS, ELEMENTS_BELONG};
 use crate::plan::{PlanSettings, print};
-use crate::types::domain::{Domain, DomainCheck};
+use crate::types::domain::{Domain, DomainCheck, split};
 use crate::types::{Datum, TextContext, Type, TypeKind};
 
 /// What a value is called in conditions.
@@ -44,6 +44,9 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
         }
         let (base, over) = self.resolve_domain(&new.base)?;
+        if over.is_some() && new.base.array {
+            return Err(SqlError::unsupported("a domain over an array of a domain"));
+        }
         let below = over.and_then(|oid| self.domain(oid));
         let said = new.collation.as_ref().map(|collation| collation.name.clone());
         self.check_collation(said.as_deref(), base)?;
@@ -145,6 +148,11 @@ impl Binder<'_> {
     /// A value of a domain's base type, which must belong to the domain if there is one.
     pub(super) fn belonging(&mut self, value: Scalar, domain: Option<Oid>) -> Result<Scalar> {
         let Some(oid) = domain else { return Ok(value) };
+        if let (_, true) = split(oid) {
+            let ty = value.ty();
+            let args = vec![value, Scalar::constant(Datum::Oid(oid), TypeKind::Oid)];
+            return self.call(&ELEMENTS_BELONG, args, ty, NOWHERE);
+        }
         self.nested(|binder| binder.restricted(value, oid))
     }
 

@@ -211,8 +211,8 @@ impl Binder<'_> {
 pub(super) fn with_type(mut column: ColumnDef, kind: TypeKind, domain: Option<Oid>) -> ColumnDef {
     let element = kind.element().unwrap_or(kind).oid();
     column.ty.schema = Some(TYPES_BY_OID.to_owned());
-    column.ty.name = domain.unwrap_or(element).to_string();
-    column.ty.array = domain.is_none() && kind.is_array();
+    let (named, is_array) = domain.map_or((element, kind.is_array()), crate::types::domain::split);
+    (column.ty.name, column.ty.array) = (named.to_string(), is_array);
     column.ty.modifiers = Vec::new();
     column
 }

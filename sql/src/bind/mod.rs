@@ -80,6 +80,7 @@ use crate::plan::logical::{Op, Plan};
 use crate::plan::needs::Needs;
 use crate::plan::physical::SortKey;
 use crate::plan::{CurrentRow, Place, PlanSettings, PolicyCheck};
+use crate::types::domain::array_over;
 use crate::types::name::TYPES_BY_OID;
 use crate::types::{Type, TypeKind, modifier, type_by_name};
 use scope::{APPLIED, Applied, AppliedBy, Level};
@@ -271,15 +272,19 @@ impl<'a> Binder<'a> {
             return Ok((self.resolve_type(name)?, None));
         };
         self.check_schema_of_type(name)?;
-        if name.array {
-            return Err(SqlError::unsupported("an array of a domain").at(name.position));
-        }
         if !name.modifiers.is_empty() {
             let message = format!("type modifier is not allowed for type \"{}\"", name.name);
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(name.position));
         }
-        self.note(|notes| notes.types.insert(name.position, (domain.base, Some(oid))));
-        Ok((domain.base, Some(oid)))
+        let found = match (name.array, domain.base.kind.array()) {
+            (false, _) => (domain.base, Some(oid)),
+            (true, Some(kind)) => (Type { kind, ..domain.base }, Some(array_over(oid))),
+            (true, None) => {
+                return Err(SqlError::unsupported("an array of a domain over an array").at(name.position));
+            }
+        };
+        self.note(|notes| notes.types.insert(name.position, found));
+        Ok(found)
     }
 
     /// Resolves a type's name.

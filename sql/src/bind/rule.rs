@@ -23,6 +23,7 @@ use crate::parse::{parse_expression, parse_one, quote_identifier};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{CommonTable, Op, Plan};
 use crate::plan::physical::Turn;
+use crate::types::domain::split;
 use crate::types::{Datum, TypeKind};
 
 /// What a rule's commands call the rows of OLD and NEW in FROM.
@@ -219,8 +220,10 @@ fn columns_at(table: &TableDesc, offset: usize) -> Vec<Scalar> {
 /// The routines, operators, types and sequences that a text names.
 fn noted(notes: &Notes) -> Vec<ObjectRef> {
     let called = notes.routines.values().chain(notes.operators.values()).copied();
-    let types =
-        notes.types.values().map(|(ty, domain)| domain.unwrap_or(ty.kind.element().unwrap_or(ty.kind).oid()));
+    let types = notes
+        .types
+        .values()
+        .map(|(ty, domain)| domain.map_or(ty.kind.element().unwrap_or(ty.kind).oid(), |oid| split(oid).0));
     let relations = notes.constants.values().filter_map(|(value, ty)| match value {
         Datum::Oid(id) if ty.kind == TypeKind::Regclass => Some(*id),
         _ => None,

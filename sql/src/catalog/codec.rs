@@ -18,7 +18,7 @@ use super::{
     TriggerState, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
 };
 use crate::storage::value;
-use crate::types::domain::{Domain, DomainCheck};
+use crate::types::domain::{Domain, DomainCheck, split};
 use crate::types::{Datum, Field, Label, Labels, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
@@ -31,7 +31,7 @@ use rule::StoredRule;
 /// Newest descriptor format this binary reads. A descriptor has the oldest that says all there is to say: the first one,
 /// or that of binaries which know triggers, and that an index may leave rows out, and how it computes keys, or that of those
 /// which know inheritance and partitions, or policies and extensions, or rules, or aggregates, operators and casts, or event
-/// triggers, or exclusion by more operators than two.
+/// triggers, or exclusion by more operators than two and arrays of domains.
 pub const FORMAT: u32 = 8;
 
 #[derive(Clone, PartialEq, Message)]
@@ -826,6 +826,7 @@ fn format_of(table: &TableDesc) -> u32 {
     let is_aggregate = table.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some());
     match table {
         _ if table.indexes.iter().flat_map(|index| &index.columns).any(has_operator) => 8,
+        _ if table.columns.iter().filter_map(|column| column.domain).any(|domain| split(domain).1) => 8,
         _ if !table.event_triggers.is_empty() => 7,
         _ if is_aggregate || table.operator.is_some() || table.cast.is_some() => 6,
         _ if !table.rules.is_empty() => 5,

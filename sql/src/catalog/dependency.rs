@@ -145,7 +145,7 @@ impl TableDesc {
         all.extend(parents.map(|on| Dependency { by: Part::Whole, on, strength }));
         for column in &self.columns {
             let part = Part::Column(column.attnum);
-            let ty = column.domain.map(ObjectRef::whole).or_else(|| type_ref(column.ty.kind));
+            let ty = column.domain.map(domain_ref).or_else(|| type_ref(column.ty.kind));
             all.extend(ty.map(|ty| Dependency::normal(part, ty)));
             if let Some(generated) = &column.generated {
                 let used = generated.columns.iter().map(|attnum| self.own(Part::Column(*attnum)));
@@ -204,7 +204,7 @@ impl TableDesc {
         let Some(routine) = &self.routine else { return };
         let types = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
         for (kind, domain) in types.chain([(routine.result.ty.kind, routine.result.domain)]) {
-            let ty = domain.map(ObjectRef::whole).or_else(|| type_ref(kind));
+            let ty = domain.map(domain_ref).or_else(|| type_ref(kind));
             all.extend(ty.map(|ty| Dependency::normal(Part::Whole, ty)));
         }
         let defaults = routine.args.iter().filter_map(|arg| arg.default.as_ref());
@@ -268,7 +268,7 @@ impl TableDesc {
         match self.definition.as_ref().map(|definition| &definition.form) {
             Some(TypeForm::Composite(fields)) => {
                 for (place, field) in (1..).zip(fields) {
-                    let ty = field.domain.map(ObjectRef::whole).or_else(|| type_ref(field.ty.kind));
+                    let ty = field.domain.map(domain_ref).or_else(|| type_ref(field.ty.kind));
                     all.extend(ty.map(|ty| Dependency::normal(Part::Column(place), ty)));
                 }
             }
@@ -356,6 +356,12 @@ impl Catalog {
         let possible = self.get(object).map_or_else(BTreeSet::new, |object| self.possible_users(object));
         possible.into_iter().filter(uses).collect()
     }
+}
+
+/// A domain, or the type of arrays over it.
+fn domain_ref(oid: Oid) -> ObjectRef {
+    let (object, is_array) = crate::types::domain::split(oid);
+    ObjectRef { object, part: if is_array { Part::Array } else { Part::Whole } }
 }
 
 /// A user's type, or the type of arrays over it.

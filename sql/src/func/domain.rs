@@ -12,6 +12,17 @@ use crate::{Result, SqlError, SqlState};
 pub static BELONGS: Builtin =
     Builtin::new("belongs", &[AnyElement, Oid, Any], AnyElement, Body::Context(check)).sees_null().variadic();
 
+/// Gives an array back if its elements belong to a domain: the array, and the OID of its type.
+pub static ELEMENTS_BELONG: Builtin =
+    Builtin::new("elements_belong", &[AnyElement, Oid], AnyElement, Body::Context(check_elements)).stable();
+
+fn check_elements(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    if c.text.names.is_none() {
+        return Err(SqlError::unsupported("an array of a domain here"));
+    }
+    c.text.belonging(args[0].clone(), Some(oid(&args[1])))
+}
+
 fn check(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     for constraint in args[2..].chunks_exact(2) {
         if matches!(constraint[0], Datum::Bool(false)) {

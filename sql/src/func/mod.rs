@@ -57,7 +57,7 @@ pub use aggregate::{Aggregate, lookup_aggregate};
 pub use cast::{
     Cast, CastContext, CastMethod, FROM_TEXT, TO_TEXT, cast, goes_by_result, is_fixed, length_coercion,
 };
-pub use domain::BELONGS;
+pub use domain::{BELONGS, ELEMENTS_BELONG};
 pub use event::Told;
 pub use hstore::ASSIGN_TEXT;
 pub use json::{ASSIGN, FIELD_OF, FIELD_OR, OBJECTS, SUBSCRIPT};

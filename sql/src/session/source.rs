@@ -30,7 +30,7 @@ use crate::role::{Acting, Roles};
 use crate::storage::size;
 use crate::types::context::ObjectNames;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
-use crate::types::{Datum, Domain, Field, Labels, TextContext, TypeKind};
+use crate::types::{Datum, Domain, Field, Labels, TextContext, TypeKind, domain};
 
 /// A [`View`] as a source for system views; apart because both traits have a `search_path`.
 pub struct Source(Arc<Inner>);
@@ -413,7 +413,8 @@ impl ObjectNames for Source {
             let kind = self.with_rows(TypeKind::table_of_rows(oid))?.row_type();
             if kind.oid() == oid { Some(kind) } else { kind.array() }
         };
-        self.0.catalog.type_of(oid).or_else(of_rows)
+        let of_domain = || self.domain(domain::split(oid).0)?.base.kind.array();
+        self.0.catalog.type_of(oid).or_else(of_rows).or_else(of_domain)
     }
 
     fn type_named(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jiff::tz::TimeZone;
 
-use super::{Datum, Domain, Field, Labels, Type, TypeKind, name};
+use super::{Datum, Domain, Field, Labels, Type, TypeKind, domain, name};
 use crate::Result;
 
 /// Names of catalog objects, for input and output.
@@ -203,7 +203,11 @@ impl TextContext {
     /// The name of a domain.
     pub fn domain_name(&self, oid: u32) -> Option<String> {
         let names = self.names.as_ref()?;
-        names.domain(oid).and_then(|_| names.type_name(oid))
+        let (oid, is_array) = domain::split(oid);
+        names
+            .domain(oid)
+            .and_then(|_| names.type_name(oid))
+            .map(|name| if is_array { name + "[]" } else { name })
     }
 
     /// A user's operator as expressions have it.
@@ -220,8 +224,14 @@ impl TextContext {
 
     /// A value that must belong to a domain, if there is one.
     pub fn belonging(&self, value: Datum, domain: Option<u32>) -> Result<Datum> {
-        if let (Some(domain), Some(names)) = (domain, &self.names) {
-            names.check_domain(domain, &value)?;
+        if let (Some((domain, is_array)), Some(names)) = (domain.map(domain::split), &self.names) {
+            match &value {
+                _ if !is_array => names.check_domain(domain, &value)?,
+                Datum::Array(array) => {
+                    array.items.iter().try_for_each(|item| names.check_domain(domain, item))?
+                }
+                _ => {}
+            }
         }
         Ok(value)
     }

@@ -1,9 +1,10 @@
 //! Domains: types whose values are some of another's.
 //!
 //! A domain is there where names are resolved and where values come in. Columns, expressions and results are of the type
-//! below it, so that nothing else has to know of domains.
+//! below it, so that nothing else has to know of domains. An array over a domain is like a domain over arrays, whose
+//! condition is that all elements belong to the other one: it has an OID, and no descriptor.
 
-use super::Type;
+use super::{Type, TypeKind};
 
 /// A domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,4 +32,15 @@ pub struct DomainCheck {
     pub condition: String,
     /// Not NOT VALID.
     pub validated: bool,
+}
+
+/// The OID of the type of arrays over a domain, which is made like that of arrays over a table's rows.
+pub fn array_over(domain: u32) -> u32 {
+    TypeKind::of_rows(domain).array().map_or(0, TypeKind::oid)
+}
+
+/// The domain that an OID is of, and whether it is that of the arrays over it.
+pub fn split(oid: u32) -> (u32, bool) {
+    let domain = TypeKind::table_of_rows(oid);
+    (domain, domain != oid)
 }

@@ -364,13 +364,14 @@ fn parse_reg(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> 
         return configuration::oid(text);
     }
     if kind == TypeKind::Regtype {
-        let domain = split_name(text).and_then(|parts| match parts.as_slice() {
+        let element = text.trim_end().strip_suffix("[]");
+        let domain = split_name(element.unwrap_or(text)).and_then(|parts| match parts.as_slice() {
             [name] => context.names.as_ref()?.domain_named(None, name),
             [schema, name] => context.names.as_ref()?.domain_named(Some(schema), name),
             _ => None,
         });
         if let Some(domain) = domain {
-            return Ok(domain);
+            return Ok(if element.is_some() { super::domain::array_over(domain) } else { domain });
         }
         return match name::parse_type(text, context.names.as_deref()) {
             Some(ty) => Ok(ty.oid()),

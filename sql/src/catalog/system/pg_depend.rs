@@ -9,6 +9,7 @@ use super::{CatalogSource, Row};
 use crate::catalog::dependency::{Dependency, Part, Strength, referenced};
 use crate::catalog::{FIRST_USER_OID, RelationKind, TypeForm};
 use crate::types::builtin::TYPES;
+use crate::types::domain::array_over;
 
 view! {
     PG_CATALOG "pg_depend" 2608 { "classid" Oid, "objid" Oid, "objsubid" Int4, "refclassid" Oid, "refobjid" Oid, "refobjsubid" Int4, "deptype" InternalChar }
@@ -83,6 +84,8 @@ fn types_and_routines(source: &dyn CatalogSource, users: &Users, rows: &mut Vec<
                 }
             }
             Some(TypeForm::Domain(domain)) => {
+                let array = domain.base.kind.array().map(|_| (TYPE_CATALOG, array_over(ty.id)));
+                rows.extend(array.map(|array| depends(array, object, 0, b'i')));
                 let below = users_type(domain.base.kind, domain.over);
                 rows.extend(below.map(|below| depends(object, below, 0, b'n')));
                 rows.extend(domain.default.iter().flat_map(|text| named(object, text, users)));

@@ -8,6 +8,7 @@ use crate::func::proc_oid;
 use crate::func::support::{self, Use};
 use crate::types::array::delimiter;
 use crate::types::builtin::TYPES;
+use crate::types::domain::array_over;
 use crate::types::{Category, Repr};
 
 view! {
@@ -88,7 +89,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                         ("oid", oid(ty.id)),
                         ("typsubscript", oid(0)),
                         ("typelem", oid(0)),
-                        ("typarray", oid(0)),
+                        ("typarray", oid(kind.array().map_or(0, |_| array_over(ty.id)))),
                         ("typcollation", oid(collation_of(domain.collation.as_deref(), kind))),
                         ("typnotnull", flag(domain.not_null)),
                         ("typbasetype", oid(domain.over.unwrap_or(kind.oid()))),
@@ -98,6 +99,19 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                     ],
                 );
                 rows.push(of_domain);
+                if let Some(array) = kind.array() {
+                    let name = format!("_{}", ty.name);
+                    let support = |purpose| support::name_of(TypeKind::TextArray.info(), purpose);
+                    let mut of_array = row(&Entry { kind: array, name: &name, support: &support, ..entry });
+                    let collation = collation_of(domain.collation.as_deref(), kind);
+                    let own = [
+                        ("oid", oid(array_over(ty.id))),
+                        ("typelem", oid(ty.id)),
+                        ("typcollation", oid(collation)),
+                    ];
+                    VIEW.set(&mut of_array, &own);
+                    rows.push(of_array);
+                }
                 continue;
             }
         }

@@ -248,7 +248,8 @@ impl<'a> Printer<'a> {
 
     fn domain_name(&self, oid: u32) -> String {
         let shown = if self.is_stored() { None } else { self.context.domain_name(oid) };
-        shown.unwrap_or_else(|| by_oid(oid))
+        let (oid, is_array) = crate::types::domain::split(oid);
+        shown.unwrap_or_else(|| by_oid(oid) + if is_array { "[]" } else { "" })
     }
 
     /// A column as expressions name it.
