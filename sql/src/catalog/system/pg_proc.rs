@@ -6,6 +6,7 @@ use crate::catalog::RoutineDesc;
 use crate::catalog::dependency::Part;
 use crate::catalog::routine::ArgMode;
 use crate::func::aggregate::all_aggregates;
+use crate::func::table::all_table_functions;
 use crate::func::window::all_window_functions;
 use crate::func::{Volatility, all_functions, support_functions};
 
@@ -42,13 +43,29 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let (args, result) = (oids(args), result.oid());
             Function { name, kind, args, result, strict: false, volatility: b'i', variadic: 0 }.row(id)
         });
+    let first_set = AGGREGATE_OIDS + (all_aggregates().count() + all_window_functions().count()) as u32;
+    let sets = all_table_functions().zip(first_set..).map(|(f, id)| {
+        let result = if let [(_, only)] = f.columns { only.oid() } else { TypeKind::Record.oid() };
+        let function = Function {
+            name: f.name,
+            kind: b'f',
+            args: oids(f.args),
+            result,
+            strict: true,
+            volatility: b's',
+            variadic: 0,
+        };
+        let mut row = function.row(id);
+        VIEW.set(&mut row, &[("proretset", flag(true)), ("prorows", float4(1000.0))]);
+        row
+    });
     let (routines, roles) = (source.routines(), source.roles());
     let routines = routines.iter().filter_map(|desc| {
         let mut row = routine(desc, desc.routine.as_ref()?);
         VIEW.set(&mut row, &[("proacl", super::grants(&roles, desc, Part::Whole))]);
         Some(row)
     });
-    functions.chain(support).chain(aggregates).chain(routines).collect()
+    functions.chain(support).chain(aggregates).chain(sets).chain(routines).collect()
 }
 
 /// A user's routine.
