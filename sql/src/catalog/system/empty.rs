@@ -13,7 +13,6 @@ empty! { PG_FOREIGN_TABLE PG_CATALOG "pg_foreign_table" 3118 { "ftrelid" Oid, "f
 empty! { PG_FOREIGN_SERVER PG_CATALOG "pg_foreign_server" 1417 { "oid" Oid, "srvname" Name, "srvowner" Oid, "srvfdw" Oid, "srvtype" Text, "srvversion" Text, "srvacl" AclitemArray, "srvoptions" TextArray } }
 empty! { PG_FOREIGN_DATA_WRAPPER PG_CATALOG "pg_foreign_data_wrapper" 2328 { "oid" Oid, "fdwname" Name, "fdwowner" Oid, "fdwhandler" Oid, "fdwvalidator" Oid, "fdwacl" AclitemArray, "fdwoptions" TextArray } }
 empty! { PG_USER_MAPPING PG_CATALOG "pg_user_mapping" 1418 { "oid" Oid, "umuser" Oid, "umserver" Oid, "umoptions" TextArray } }
-empty! { PG_SHDEPEND PG_CATALOG "pg_shdepend" 1214 { "dbid" Oid, "classid" Oid, "objid" Oid, "objsubid" Int4, "refclassid" Oid, "refobjid" Oid, "deptype" InternalChar } }
 empty! { PG_SECLABEL PG_CATALOG "pg_seclabel" 3596 { "objoid" Oid, "classoid" Oid, "objsubid" Int4, "provider" Text, "label" Text } }
 empty! { PG_SHSECLABEL PG_CATALOG "pg_shseclabel" 3592 { "objoid" Oid, "classoid" Oid, "provider" Text, "label" Text } }
 empty! { PG_SUBSCRIPTION PG_CATALOG "pg_subscription" 6100 { "oid" Oid, "subdbid" Oid, "subskiplsn" Text, "subname" Name, "subowner" Oid, "subenabled" Bool, "subbinary" Bool, "substream" Bool, "subtwophasestate" InternalChar, "subdisableonerr" Bool, "subconninfo" Text, "subslotname" Name, "subsynccommit" Text, "subpublications" TextArray } }
@@ -78,7 +77,6 @@ pub(super) static VIEWS: &[&SystemView] = &[
     &PG_FOREIGN_SERVER,
     &PG_FOREIGN_DATA_WRAPPER,
     &PG_USER_MAPPING,
-    &PG_SHDEPEND,
     &PG_SECLABEL,
     &PG_SHSECLABEL,
     &PG_SUBSCRIPTION,

@@ -133,6 +133,7 @@ mod pg_sequence;
 mod pg_sequences;
 mod pg_settings;
 mod pg_shadow;
+mod pg_shdepend;
 mod pg_stat_activity;
 mod pg_stat_archiver;
 mod pg_stat_bgwriter;
@@ -201,6 +202,7 @@ static VIEWS: &[&SystemView] = &[
     &pg_constraint::VIEW,
     &pg_attrdef::VIEW,
     &pg_depend::VIEW,
+    &pg_shdepend::VIEW,
     &pg_am::VIEW,
     &pg_proc::VIEW,
     &pg_trigger::VIEW,

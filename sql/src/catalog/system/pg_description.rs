@@ -1,5 +1,7 @@
 //! `pg_description` and `pg_shdescription`: what COMMENT has said.
 
+use std::sync::Arc;
+
 use super::cell::*;
 use super::pg_extension::PLPGSQL;
 use super::{CatalogSource, Row, SystemView};
@@ -21,33 +23,45 @@ pub(super) static SHARED: SystemView = SystemView {
 
 /// Of databases, and of roles.
 const PG_DATABASE: u32 = 1262;
-const PG_AUTHID: u32 = 1260;
+pub(super) const PG_AUTHID: u32 = 1260;
 
 /// A comment: object, class, part, text.
 type Described = (u32, u32, i32, String);
 
+/// What a database holds.
+pub(super) fn objects(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
+    let (relations, types, routines) = (source.relations(), source.types(), source.routines());
+    [
+        relations,
+        types,
+        routines,
+        source.operators(),
+        source.casts(),
+        source.extensions(),
+        super::schemas(source),
+    ]
+    .concat()
+}
+
+/// The OID of the catalog that has objects of a kind.
+pub(super) fn class_of(kind: RelationKind) -> u32 {
+    match kind {
+        RelationKind::Type => 1247,
+        RelationKind::Schema => 2615,
+        RelationKind::Routine => 1255,
+        RelationKind::Extension => 3079,
+        RelationKind::Operator => 2617,
+        RelationKind::Cast => 2605,
+        RelationKind::Database => PG_DATABASE,
+        _ => 1259,
+    }
+}
+
 /// The comments on what a database holds.
 fn described(source: &dyn CatalogSource) -> Vec<Described> {
-    let objects = source
-        .relations()
-        .into_iter()
-        .chain(source.types())
-        .chain(source.routines())
-        .chain(source.operators())
-        .chain(source.casts())
-        .chain(source.extensions());
-    let objects = objects.chain(super::schemas(source));
     let mut all = vec![(PLPGSQL, 3079, 0, BUILT_IN.comment.to_owned())];
-    for object in objects {
-        let class = match object.kind {
-            RelationKind::Type => 1247,
-            RelationKind::Schema => 2615,
-            RelationKind::Routine => 1255,
-            RelationKind::Extension => 3079,
-            RelationKind::Operator => 2617,
-            RelationKind::Cast => 2605,
-            _ => 1259,
-        };
+    for object in objects(source) {
+        let class = class_of(object.kind);
         for (part, text) in &object.comments {
             let (id, class, column) = match part {
                 Part::Whole => (object.id, class, 0),
