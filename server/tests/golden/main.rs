@@ -11,6 +11,7 @@
 //! `CAIRN_RECORD=1 cargo nextest run --workspace -E 'binary(golden)'` writes the answers anew, from
 //! PostgreSQL and, where a mark allows it, from the node. Read the diff as carefully as code.
 
+mod absent;
 mod crews;
 #[path = "../wire/fields.rs"]
 mod fields;
