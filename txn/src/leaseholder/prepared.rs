@@ -39,7 +39,7 @@
 //! the record; or neither, and then there will never be one. For the record stays until every intent is known to be gone, and none is laid
 //! before the anchor is prepared. No marks are needed (R15, R25).
 //!
-//! - **The coordinator**, or its word: a leaseholder that it has left ends what was prepared. Without intents nothing is left to do. With them it asks
+//! - **The coordinator**, or its word: a leaseholder that it has left, or that has not heard of its store for half a second, ends what was prepared. Without intents nothing is left to do. With them it asks
 //!   the anchor. The anchor's own part, if it was not to be decided yet, never is: others learn then that the transaction has failed.
 //! - **A leaseholder with intents**: if these are not all there, settling has failed, and so has the transaction. Else they are
 //!   found by the next one, which latches them and asks the anchor.
@@ -94,8 +94,9 @@ const TRY_AGAIN: Duration = Duration::from_millis(20);
 /// What a transaction is about to commit here, together with what it has elsewhere.
 pub struct Prepared {
     identity: TxnIdentity,
-    /// Its SQL session.
+    /// Its SQL session, and the node of that; zero: not known.
     session: u64,
+    node: NodeId,
     what: What,
     /// Its rolled-back sequence numbers; `None`: the anchor has to be asked for them, as an earlier leaseholder has prepared it.
     ignored: Option<Vec<(SeqNum, SeqNum)>>,
@@ -244,7 +245,7 @@ pub struct Settlement<'a> {
 
 impl Prepared {
     fn new(
-        (identity, session): (TxnIdentity, u64),
+        (identity, session, node): (TxnIdentity, u64, NodeId),
         (what, held): (What, Held),
         ignored: Option<Vec<(SeqNum, SeqNum)>>,
     ) -> Arc<Prepared> {
@@ -264,7 +265,7 @@ impl Prepared {
             is_lost: false,
         };
         let (state, changed) = (Mutex::new(state), Notify::new());
-        Arc::new(Prepared { identity, session, what, ignored, is_watched, state, changed })
+        Arc::new(Prepared { identity, session, node, what, ignored, is_watched, state, changed })
     }
 
     /// It may commit without being asked again; false: it is over.
@@ -343,7 +344,7 @@ impl Leaseholder {
         let ts = self.validate_and_choose(&mut latch, &mut writes, choice, patience.cancel).await?;
         let what = What::Latched(Arc::clone(latch.set()), writes);
         let held = Held::Latches(latch, taken);
-        let prepared = Prepared::new((identity, who.session), (what, held), Some(Vec::new()));
+        let prepared = Prepared::new((identity, who.session, node), (what, held), Some(Vec::new()));
         self.keep(&prepared);
         Ok(Some((prepared, ts)))
     }
@@ -360,7 +361,7 @@ impl Leaseholder {
         if !holder.take_charge() {
             return Err(TxnError::Canceled);
         }
-        let who = (holder.identity.clone(), holder.who.session);
+        let who = (holder.identity.clone(), holder.who.session, node);
         let prepared =
             Prepared::new(who, (What::Laid(Arc::clone(holder)), Held::Count(counted)), Some(ignored));
         self.keep(&prepared);
@@ -514,6 +515,17 @@ impl Leaseholder {
         self.unless_over(&CancelToken::default(), is_at_rest).await
     }
 
+    /// Gives up what gateways have prepared whose stores are silent: it keeps readers out, too, who must not wait until these are taken for dead. That
+    /// is safe whether they are or not. Returns whether anything is prepared.
+    pub(super) fn leave_prepared_of_silent(self: &Arc<Leaseholder>) -> bool {
+        let all: Vec<Arc<Prepared>> = self.prepared.0.lock().values().map(Arc::clone).collect();
+        let is_silent = |node| node != self.store.identity().store && self.store.is_silent(node);
+        for prepared in all.iter().filter(|prepared| is_silent(prepared.node)) {
+            self.leave_prepared(prepared, Timestamp::ZERO);
+        }
+        !all.is_empty()
+    }
+
     /// [`Leaseholder::leave_prepared`] of one that has committed; returns once its locks may go.
     pub async fn conclude_prepared(self: &Arc<Leaseholder>, prepared: &Arc<Prepared>, committed: Timestamp) {
         self.leave_prepared(prepared, committed);
@@ -556,7 +568,7 @@ impl Leaseholder {
         latch.set().raise(write_ts);
         latch.will_write();
         let what = What::Latched(Arc::clone(latch.set()), Vec::new());
-        let prepared = Prepared::new((identity, 0), (what, Held::Latches(latch, Vec::new())), None);
+        let prepared = Prepared::new((identity, 0, 0), (what, Held::Latches(latch, Vec::new())), None);
         prepared.promise(staging);
         self.ask_for(prepared);
     }
@@ -566,7 +578,7 @@ impl Leaseholder {
         self.store.hlc().observe(holder.commits_at());
         let identity = holder.identity.clone();
         let left = (What::Laid(holder), Held::Count(Counted::default()));
-        self.ask_for(Prepared::new((identity, 0), left, None));
+        self.ask_for(Prepared::new((identity, 0, 0), left, None));
     }
 
     fn ask_for(self: &Arc<Leaseholder>, prepared: Arc<Prepared>) {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::sim::Link;
-use cairn_txn::{Db, DbConfig, Faults, Isolation, LockStrength, TxnError, TxnOptions};
+use cairn_txn::{Db, DbConfig, Faults, Isolation, LockStrength, Progress, TxnError, TxnOptions};
+use tokio::sync::Notify;
 
 use super::bytes;
 use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id, is_retried};
@@ -401,4 +402,33 @@ fn blocks_that_lie_on_intents_in_doubt_are_resolved_behind_them() {
             assert_eq!(txn.get(key).await.expect("readable"), Some(bytes("second")));
         }
     });
+}
+
+#[test]
+fn keys_can_be_read_within_a_second_of_their_coordinators_death() {
+    for (seed, step) in (0..8).zip([Progress::Prepared, Progress::Settled].into_iter().cycle()) {
+        let cluster = Cluster::new(seed, DbConfig { parallel_commit: seed < 4, ..DbConfig::default() });
+        cluster.run(async {
+            lead_apart(&cluster).await;
+            cluster.sleep_ms(seed * 60).await;
+            let (gateway, reader) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"m", 0).await);
+            let (db, has_come) = (cluster.db(gateway).expect("it runs"), Arc::new(Notify::new()));
+            let told = Arc::clone(&has_come);
+            db.on_progress(Box::new(move |progress, _| {
+                if progress != step {
+                    return Box::pin(async {});
+                }
+                told.notify_one();
+                Box::pin(std::future::pending())
+            }));
+            cluster.spawn(gateway, async move { drop(put_blindly(db, &KEYS).await) });
+            has_come.notified().await;
+            cluster.crash(gateway);
+            let died = cluster.now_ms();
+            let found = get_all_again(&cluster.db(reader).expect("it runs")).await;
+            let has_committed = seed < 4 && step == Progress::Settled;
+            assert!(found.iter().all(|value| value.is_some() == has_committed), "seed {seed}: {found:?}");
+            assert!(cluster.now_ms() - died < 1_000, "seed {seed}: after {} ms", cluster.now_ms() - died);
+        });
+    }
 }
