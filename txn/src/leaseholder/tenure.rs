@@ -189,15 +189,16 @@ pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(),
         let sized = keep_sized(Arc::downgrade(&leaseholder), sizing, behind_catalog(&db.config));
         store.env().runtime.spawn("sizes of ranges", Box::pin(sized));
     }
-    let alive = Arc::downgrade(&leaseholder);
-    let gateways = async move {
-        if let Some(pin) = unknowing {
-            let Some(leaseholder) = after(UNKNOWING, &alive).await else { return };
-            leaseholder.live.unpin(pin);
-        }
-        look_after_gateways(alive).await;
-    };
-    store.env().runtime.spawn("gateways", Box::pin(gateways));
+    if let Some(pin) = unknowing {
+        let alive = Arc::downgrade(&leaseholder);
+        let knows = async move {
+            if let Some(leaseholder) = after(UNKNOWING, &alive).await {
+                leaseholder.live.unpin(pin);
+            }
+        };
+        store.env().runtime.spawn("snapshots of gateways", Box::pin(knows));
+    }
+    store.env().runtime.spawn("gateways", Box::pin(look_after_gateways(Arc::downgrade(&leaseholder))));
     if !leaseholder.has_span(b"", b"") {
         // From here on this node's transactions have to look whose a key is.
         drop(db.crews());
