@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_raft::RangeId;
+use cairn_raft::command::Boundary;
 
 use crate::db::Target;
 use crate::leaseholder::Leaseholder;
@@ -26,33 +27,60 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const TRY_AGAIN: Duration = Duration::from_millis(10);
 
 impl Db {
-    /// Gives the keys from `at` on a lease of their own, which any node can have: up to `end`, or to where the next range begins
-    /// before that. What lies behind stays in its crew.
+    /// Gives the keys from `at` on a lease of their own, which any node can have: up to `end`, or to where a range begins before that
+    /// which somebody has asked for. What lies behind stays in its crew.
     pub async fn lead_apart(&self, at: &Bytes, end: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
-        let found = self.store().ranges().find(at).cloned();
+        let ranges = self.store().ranges();
+        let found = ranges.find(at).cloned();
         let found =
             found.ok_or_else(|| TxnError::Unavailable("this node has no replica of the range".into()))?;
-        if found.start != *at {
-            self.check_may_part(at)?;
-            if self.store().ranges().captains().len() >= MOST_CREWS {
-                return Err(TxnError::TooLarge(format!("a cluster can have at most {MOST_CREWS} leases")));
-            }
-            if found.end.is_empty() || found.end > *end {
-                self.patiently(cancel, || self.split(end)).await?;
-            }
-        } else if !found.is_captain() {
-            return Err(TxnError::Unsupported("leading apart a range that is there already".into()));
+        if found.start == *at && found.is_captain() {
+            return Ok(());
         }
-        let made = || self.store().ranges().find(at).filter(|range| range.start == *at).cloned();
+        self.check_may_part(at)?;
+        if ranges.iter().any(|before| before.end == *at && before.captain() != found.captain()) {
+            return Err(TxnError::Unsupported(
+                "leading a range apart that begins where another crew ends".into(),
+            ));
+        }
+        if ranges.captains().len() >= MOST_CREWS {
+            return Err(TxnError::TooLarge(format!("a cluster can have at most {MOST_CREWS} leases")));
+        }
+        // It has to be known here, where it is looked how far the new crew reaches.
+        let has_end = || {
+            let ranges = self.store().ranges();
+            ranges.find(end).is_some_and(|range| range.start == *end && range.boundary() == Boundary::Asked)
+        };
+        let close = || async {
+            self.split(end).await?;
+            if has_end() { Ok(()) } else { Err(changed_leaseholder()) }
+        };
+        self.patiently(cancel, close).await?;
+        let made = || {
+            let found = self.store().ranges().find(at).cloned();
+            found.filter(|range| range.start == *at && range.is_captain())
+        };
         let split = || async {
             if made().is_none() {
+                // A range stays in its crew: only a new one begins another.
+                for first in self.in_the_way(at, found.captain()) {
+                    self.merge(&first).await?;
+                }
                 self.split_apart(at).await?;
             }
-            let made = made().filter(|range| range.is_captain()).ok_or_else(changed_leaseholder)?;
-            self.is_served(made.range).await?;
+            self.is_served(made().ok_or_else(changed_leaseholder)?.range).await?;
             self.is_served(found.captain()).await
         };
         self.patiently(cancel, split).await
+    }
+
+    /// Where the ranges of a captain's crew begin that have the keys from `at` on, up to one that somebody has asked for.
+    fn in_the_way(&self, at: &Bytes, captain: RangeId) -> Vec<Bytes> {
+        let ranges = self.store().ranges();
+        let behind = ranges.iter().skip_while(|range| range.start < *at).take_while(|range| {
+            range.captain() == captain && (range.start == *at || range.boundary() != Boundary::Asked)
+        });
+        behind.map(|range| range.start.clone()).collect()
     }
 
     /// One attempt to have a range begin with the key `at` that is led by itself from now on, as what will be split from it.

@@ -20,7 +20,16 @@ const TRY_AGAIN: Duration = Duration::from_millis(5);
 impl Db {
     /// Has no range begin with the key `at`: one that does becomes a part of the one before.
     pub async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
-        match &self.crew(self.captain_of(at)).target() {
+        let captain = self.captain_of(at);
+        if self
+            .store()
+            .ranges()
+            .iter()
+            .any(|before| !at.is_empty() && before.end == *at && before.captain() != captain)
+        {
+            return Err(TxnError::Unsupported("merging ranges that are led apart".into()));
+        }
+        match &self.crew(captain).target() {
             Target::Local(leaseholder) => leaseholder.merge(at).await,
             Target::Remote(link) => {
                 let body = Body::Merge(SplitAt { key: at.clone() });

@@ -210,6 +210,27 @@ async fn leases_go_where_they_are_told_and_leave_nodes_that_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn ranges_that_are_there_already_are_led_apart() {
+    let root = tempfile::tempdir().unwrap();
+    let cluster = cluster_of(root.path(), &["z=a", "z=b", "z=c"]);
+    let client = cluster.nodes[2].connect().await;
+    for sql in [
+        "CREATE TABLE t AS SELECT generate_series(0, 39) AS id; ALTER TABLE t ADD PRIMARY KEY (id)",
+        "ALTER TABLE t SPLIT AT VALUES (10), (20), (30)",
+        "ALTER TABLE t SPLIT AT VALUES (10), (20) APART",
+    ] {
+        client.batch_execute(sql).await.unwrap();
+    }
+    let is_apart = ranges(&client, "t").await.into_iter().map(|(range, crew, _)| range == crew && crew != 1);
+    assert_eq!(is_apart.collect::<Vec<_>>(), [false, true, true, false]);
+    assert_eq!(state(&client, "ALTER TABLE t SPLIT AT VALUES (30) APART").await, "0A000");
+    assert_eq!(state(&client, "ALTER TABLE t MERGE AT VALUES (20)").await, "0A000");
+    assert_eq!(number(&client, "SELECT sum(id) FROM t").await, 780);
+    client.batch_execute("TRUNCATE t; INSERT INTO t VALUES (15)").await.unwrap();
+    assert_eq!(number(&client, "SELECT sum(id) FROM t").await, 15);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_bank_over_three_crews_loses_nothing_when_nodes_are_killed() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = cluster_of(root.path(), &["z=a", "z=b", "z=c"]);
