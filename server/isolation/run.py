@@ -1,0 +1,81 @@
+#!/usr/bin/env python3
+"""Runs PostgreSQL's isolation specs with its own tester, and holds the output against what PostgreSQL expects.
+
+Usage: run.py BINARY FOLDER [SPEC…]
+
+FOLDER is src/test/isolation of PostgreSQL 15's sources (`apt-get source postgresql-15`); Debian's postgresql-15 has the
+tester. Sessions begin in READ COMMITTED, as there. What differs is left in FOLDER/results, for `diff` with FOLDER/expected.
+"""
+
+import contextlib
+import os
+import pathlib
+import re
+import subprocess
+import sys
+import tempfile
+
+TESTER = "/usr/lib/postgresql/15/lib/pgxs/src/test/isolation/isolationtester"
+# Some specs name it.
+DATABASE = "isolation_regression"
+# Seconds: for a whole spec, and half of what a step may wait.
+SPEC_LIMIT = 20
+STEP_LIMIT = 3
+
+
+@contextlib.contextmanager
+def node(binary):
+    """The port of a new node."""
+    with tempfile.TemporaryDirectory() as store:
+        start = [binary, "start", "--store", store, "--sql-addr", "127.0.0.1:0", "--rpc-addr", "127.0.0.1:0"]
+        process = subprocess.Popen([*start, "--http-addr", "none"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        try:
+            yield re.search(r"-p (\d+)", next(line for line in process.stdout if "connect " in line)).group(1)
+        finally:
+            process.kill()
+            process.wait()
+
+
+def output(port, spec):
+    """What the tester says of a spec in a new database."""
+    server = f"host=127.0.0.1 port={port} user=postgres"
+    anew = ["-c", f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)", "-c", f"CREATE DATABASE {DATABASE}"]
+    subprocess.run(["psql", "-qX", f"{server} dbname=postgres", *anew], check=True, capture_output=True)
+    environment = os.environ | {
+        "PGOPTIONS": r"-c default_transaction_isolation=read\ committed -c datestyle=Postgres,MDY",
+        "PG_TEST_TIMEOUT_DEFAULT": str(STEP_LIMIT),
+    }
+    streams = {"input": spec.read_bytes(), "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    try:
+        return subprocess.run([TESTER, f"{server} dbname={DATABASE}"], env=environment, timeout=SPEC_LIMIT, **streams).stdout
+    except subprocess.TimeoutExpired as late:
+        return (late.stdout or b"") + b"out of time\n"
+
+
+def is_as_expected(folder, name, found):
+    """Whether it is one of the outputs that PostgreSQL has for a spec. If not, it is left for people to read."""
+    expected = [path for pattern in (f"{name}.out", f"{name}_[0-9].out") for path in (folder / "expected").glob(pattern)]
+    result = folder / "results" / f"{name}.out"
+    result.unlink(missing_ok=True)
+    if any(path.read_bytes() == found for path in expected):
+        return True
+    result.write_bytes(found)
+    return False
+
+
+def main():
+    binary, folder, *names = sys.argv[1:]
+    folder = pathlib.Path(folder)
+    names = names or re.findall(r"^test: (\S+)", (folder / "isolation_schedule").read_text(), re.M)
+    (folder / "results").mkdir(exist_ok=True)
+    same = 0
+    with node(binary) as port:
+        for name in names:
+            is_same = is_as_expected(folder, name, output(port, folder / "specs" / f"{name}.spec"))
+            same += is_same
+            print(f"{name}: {'the same' if is_same else 'DIFFERS'}", flush=True)
+    print(f"{same} of {len(names)} are the same")
+
+
+if __name__ == "__main__":
+    main()
