@@ -172,3 +172,21 @@ fn damage_met_by_a_read_names_family_and_key() {
     }
     assert!(matches!(iter.status(), Err(Error::Corruption(_))), "a scan does not end as if all were well");
 }
+
+#[test]
+fn superseded_values_that_scans_pass_in_memory_are_counted_until_a_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
+    for (key, value) in [("a", "1"), ("b", "1"), ("b", "2"), ("b", "3")] {
+        let mut batch = WriteBatch::default();
+        batch.put(Cf::Data, key.as_bytes().to_vec(), value.as_bytes().to_vec());
+        engine.write(&batch).unwrap();
+    }
+    let scan = || {
+        engine.iter(Cf::Data, b"a", b"c").unwrap().seek_to_first();
+        engine.superseded_passed()
+    };
+    assert_eq!([scan(), scan()], [2, 4]);
+    engine.flush().unwrap();
+    assert_eq!(scan(), 0);
+}

@@ -1,7 +1,8 @@
 //! When the engine is flushed, and the log truncated behind it.
 //!
 //! The engine has no log of its own: what it has not flushed is replayed from ours. A flush is due
-//! by the bytes and keys that a restart would replay and by memory. It runs beside the writers.
+//! by the bytes and keys that a restart would replay, by memory, and once scans have lost as much time on superseded
+//! values in memory as it takes. It runs beside the writers.
 //!
 //! | step | a crash after it |
 //! |---|---|
@@ -50,6 +51,10 @@ pub(crate) struct FlushState {
 /// Engine bytes between two looks at the memtables.
 const MEMORY_CHECK_BYTES: u64 = 1 << 20;
 
+/// What a flush costs with the compactions that follow, in superseded values that a scan passes: by itself, and for each key.
+const PASSED_FOR_FLUSH: u64 = 1 << 20;
+const PASSED_FOR_KEY: u64 = 4;
+
 /// How many times the memtable bytes that cause a flush may be there while one is under way, before those
 /// who write in bulk wait for it.
 const MEMTABLES_WHILE_FLUSHING: u64 = 3;
@@ -58,8 +63,10 @@ impl Inner {
     /// Starts a flush if one is due. Called after every batch: cheap when none is.
     pub(crate) fn consider_flush(self: &Inner) {
         let FlushState { log_bytes, keys, engine_bytes, memory_checked_at, .. } = &self.flush;
+        let keys = keys.load(Ordering::Relaxed);
         let mut due = log_bytes.load(Ordering::Relaxed) >= self.config.flush_log_bytes
-            || keys.load(Ordering::Relaxed) >= self.config.flush_keys;
+            || keys >= self.config.flush_keys
+            || self.engine.superseded_passed() >= PASSED_FOR_FLUSH + PASSED_FOR_KEY * keys;
         let bytes = engine_bytes.load(Ordering::Relaxed);
         if !due && bytes >= memory_checked_at.load(Ordering::Relaxed) + MEMORY_CHECK_BYTES {
             memory_checked_at.store(bytes, Ordering::Relaxed);

@@ -283,6 +283,10 @@ pub trait Engine: Send + Sync {
     fn is_worth_a_load(&self, _entries: usize, _bytes: usize) -> bool {
         false
     }
+    /// How often scans have passed a superseded value in memory since the last flush, which keeps the newest of each key alone.
+    fn superseded_passed(&self) -> u64 {
+        0
+    }
     /// A span of a family in which loads have left many small tables: compacting it merges them. It is named once.
     fn scattered(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {
         None

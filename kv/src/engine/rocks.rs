@@ -63,6 +63,8 @@ pub struct RocksEngine {
     read_only: bool,
     /// Tables begun.
     stages: AtomicU64,
+    /// See [`Engine::superseded_passed`].
+    superseded: AtomicU64,
     /// What loads have made since it was merged last.
     loaded: Mutex<BTreeMap<Cf, Loaded>>,
     /// Tables of loads that are to come, by name.
@@ -224,6 +226,7 @@ impl RocksEngine {
             write,
             read_only,
             stages: AtomicU64::new(0),
+            superseded: AtomicU64::new(0),
             loaded: Mutex::default(),
             prepared: Mutex::default(),
         })
@@ -428,7 +431,8 @@ impl Engine for RocksEngine {
     }
 
     fn iter<'a>(&'a self, cf: Cf, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
-        Ok(Box::new(RocksIter::open(&self.db, (cf, self.handle(cf)), lower, upper, true)))
+        let iter = RocksIter::open(&self.db, (cf, self.handle(cf)), lower, upper, true);
+        Ok(Box::new(iter.counting(&self.superseded)))
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<()> {
@@ -458,7 +462,9 @@ impl Engine for RocksEngine {
         let mut options = FlushOptions::default();
         options.set_wait(true);
         let handles = Cf::ALL.map(|cf| self.handle(cf));
-        self.db.flush_cfs_opt(&handles, &options).map_err(|error| write_error("flush", error))
+        self.db.flush_cfs_opt(&handles, &options).map_err(|error| write_error("flush", error))?;
+        self.superseded.store(0, Ordering::Relaxed);
+        Ok(())
     }
 
     fn compact(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<()> {
@@ -562,6 +568,10 @@ impl Engine for RocksEngine {
 
     fn is_worth_a_load(&self, entries: usize, bytes: usize) -> bool {
         entries >= LOADED_ENTRIES || bytes >= LOADED_BYTES
+    }
+
+    fn superseded_passed(&self) -> u64 {
+        self.superseded.load(Ordering::Relaxed)
     }
 
     fn scattered(&self) -> Option<(Cf, Vec<u8>, Vec<u8>)> {

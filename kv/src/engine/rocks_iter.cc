@@ -53,6 +53,7 @@ constexpr size_t kMostPassed = 4096;
 // Versions of one key in a memtable that are passed one by one. A seek costs as much as some ten, and a row that many
 // transactions change has thousands there.
 constexpr size_t kMostVersions = 8;
+constexpr size_t kVersionsOfSeek = 10;
 
 // One state of a family.
 struct State {
@@ -64,6 +65,8 @@ struct State {
   ReadOptions options;
   std::string lower, upper;
   Slice lower_bound, upper_bound;
+  // Superseded versions that were passed in memtables.
+  mutable size_t superseded = 0;
 
   const InternalKeyComparator& order() const { return data->internal_comparator(); }
   bool IsBeyond(const Slice& user_key) const {
@@ -151,7 +154,12 @@ class Run {
       ValueType type;
       UnPackSequenceAndType(ExtractInternalKeyFooter(least_->key), &sequence, &type);
       if (sequence > state_.sequence || IsLast(key)) {
-        if (least_->tables == nullptr && ++versions_ > kMostVersions) {
+        const bool is_in_memory = least_->tables == nullptr;
+        const bool seeks = is_in_memory && ++versions_ > kMostVersions;
+        if (is_in_memory && sequence <= state_.sequence) {
+          state_.superseded += seeks ? kVersionsOfSeek : 1;
+        }
+        if (seeks) {
           PassVersions(key, sequence > state_.sequence ? state_.sequence : 0);
         } else {
           value_bytes += least_->entries->value().size();
@@ -439,11 +447,14 @@ cairn_iterator* cairn_iterator_open(rocksdb_t* db, rocksdb_column_family_handle_
   return iterator;
 }
 
-void cairn_iterator_close(cairn_iterator* iterator) {
+// Returns how many superseded versions it has passed in memtables.
+size_t cairn_iterator_close(cairn_iterator* iterator) {
+  const size_t superseded = iterator->state.superseded;
   DBImpl* db = iterator->state.db;
   SuperVersion* version = iterator->state.version;
   delete iterator;
   db->CleanupIteratorSuperVersion(version, /*background_purge=*/false);
+  return superseded;
 }
 
 Page cairn_iterator_first(cairn_iterator* iterator) {

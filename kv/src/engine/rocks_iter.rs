@@ -6,6 +6,7 @@ use std::ffi::{CStr, c_char};
 use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
 use std::slice;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use librocksdb_sys::{rocksdb_column_family_handle_t, rocksdb_t};
 use rocksdb::{AsColumnFamilyRef, AsRawPtr, ColumnFamily, DB};
@@ -45,7 +46,7 @@ unsafe extern "C" {
         upper_len: usize,
         fill_cache: bool,
     ) -> NonNull<Raw>;
-    fn cairn_iterator_close(iterator: *mut Raw);
+    fn cairn_iterator_close(iterator: *mut Raw) -> usize;
     fn cairn_iterator_first(iterator: *mut Raw) -> Page;
     fn cairn_iterator_last(iterator: *mut Raw) -> Page;
     fn cairn_iterator_seek(iterator: *mut Raw, key: *const u8, key_len: usize) -> Page;
@@ -61,6 +62,8 @@ pub(super) struct RocksIter<'a> {
     raw: NonNull<Raw>,
     /// What is left of the present page; the first of it is the present entry.
     page: Page,
+    /// Counts the superseded versions that it passes in memory.
+    superseded: Option<&'a AtomicU64>,
     db: PhantomData<&'a DB>,
 }
 
@@ -88,14 +91,29 @@ impl<'a> RocksIter<'a> {
                 fill_cache,
             )
         };
-        RocksIter { cf, raw, page: Page { entries: ptr::null(), count: 0 }, db: PhantomData }
+        RocksIter {
+            cf,
+            raw,
+            page: Page { entries: ptr::null(), count: 0 },
+            superseded: None,
+            db: PhantomData,
+        }
+    }
+
+    /// The superseded versions that it passes in memory are added to `count` in the end.
+    pub(super) fn counting(mut self, count: &'a AtomicU64) -> RocksIter<'a> {
+        self.superseded = Some(count);
+        self
     }
 }
 
 impl Drop for RocksIter<'_> {
     fn drop(&mut self) {
         // SAFETY: it was opened by `open`, and nobody else has it.
-        unsafe { cairn_iterator_close(self.raw.as_ptr()) }
+        let passed = unsafe { cairn_iterator_close(self.raw.as_ptr()) };
+        if let Some(count) = self.superseded.filter(|_| passed > 0) {
+            count.fetch_add(passed as u64, Ordering::Relaxed);
+        }
     }
 }
 
