@@ -76,7 +76,7 @@ pub struct DbConfig {
     pub turn_micros: u64,
     /// When ranges split and merge by themselves (default: never).
     pub sizing: Option<Sizing>,
-    /// Whether a commit over ranges sends its record together with its intents (default true, [`crate::leaseholder::staging`]);
+    /// Whether a commit over crews sends its record together with its intents (default true, [`crate::leaseholder::staging`]);
     /// else behind them, as those do that write many keys.
     pub parallel_commit: bool,
     /// Mistakes to make, so that tests can show that they are noticed. For tests only.

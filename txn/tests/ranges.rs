@@ -11,16 +11,16 @@ use cairn_txn::{Db, DbConfig, TxnOptions};
 /// Keys of three ranges.
 const KEYS: [&[u8]; 4] = [b"a", b"b", b"m", b"z"];
 
-async fn open(machine: &Machine, config: &DbConfig) -> std::sync::Arc<Db> {
+async fn open(machine: &Machine) -> std::sync::Arc<Db> {
     let store = Store::open(machine.env.seams(), machine.traced_engine(), StoreConfig::default());
-    Db::open(store.await.expect("the store opens"), config.clone()).await.expect("the database opens")
+    Db::open(store.await.expect("the store opens"), DbConfig::default()).await.expect("the database opens")
 }
 
-/// Crashes at an operation of the disk or engine after the ranges were split. Whether what is found then is whole, and has what was acknowledged.
-fn crash_at(operation: u32, config: &DbConfig) -> Result<(), String> {
+/// Crashes at an operation of the disk or engine after the ranges were split.
+fn crash_at(operation: u32) {
     let machine = Machine::new(u64::from(operation) + 1);
     machine.env.block_on(async {
-        let db = open(&machine, config).await;
+        let db = open(&machine).await;
         for at in [&b"g"[..], b"p"] {
             db.split(&Bytes::from_static(at)).await.expect("it is alone");
         }
@@ -29,7 +29,7 @@ fn crash_at(operation: u32, config: &DbConfig) -> Result<(), String> {
     let acknowledged = Cell::new(0_u8);
     machine.env.crash_after_operations(operation);
     let _ = machine.env.run(async {
-        let db = open(&machine, config).await;
+        let db = open(&machine).await;
         for number in 1..=5 {
             let mut txn = db.begin(TxnOptions::default());
             for key in KEYS {
@@ -44,21 +44,20 @@ fn crash_at(operation: u32, config: &DbConfig) -> Result<(), String> {
     });
     machine.env.crash();
     machine.env.block_on(async {
-        let db = open(&machine, config).await;
+        let db = open(&machine).await;
         let mut txn = db.begin(TxnOptions::default());
         let mut found = Vec::new();
         for key in KEYS {
             found.push(txn.get(key).await.expect("readable").map_or(0, |value| value[0]));
         }
-        let is_right = found.iter().all(|value| *value == found[0]) && found[0] >= acknowledged.get();
-        if is_right { Ok(()) } else { Err(format!("operation {operation}: {found:?} of {acknowledged:?}")) }
-    })
+        assert!(found.iter().all(|value| *value == found[0]), "operation {operation}: {found:?}");
+        assert!(found[0] >= acknowledged.get(), "operation {operation}: {found:?} of {acknowledged:?}");
+    });
 }
 
 #[test]
 fn a_commit_over_ranges_is_whole_wherever_a_crash_comes() {
-    for parallel_commit in [false, true] {
-        let config = DbConfig { parallel_commit, ..DbConfig::default() };
-        assert_eq!((0..80).try_for_each(|operation| crash_at(operation, &config)), Ok(()));
+    for operation in 0..80 {
+        crash_at(operation);
     }
 }

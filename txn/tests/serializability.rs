@@ -48,7 +48,6 @@ fn run(seed: u64, place: Place, faults: Faults) -> Result<usize, Violation> {
         max_buffer_bytes,
         max_locks,
         resolve_lag_micros,
-        parallel_commit: seed % 5 != 4,
         // There are few keys.
         gap_keys: 1,
         gap_lag_micros: 0,

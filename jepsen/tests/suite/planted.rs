@@ -75,7 +75,11 @@ fn reads_that_pass_over_what_is_not_resolved() {
 
 #[test]
 fn half_a_commit_over_ranges_made_visible() {
-    is_found_within(Plant::HalfCommit, 40, &["sum to", "the index has", "no serial order"]);
+    is_found_within(
+        Plant::HalfCommit,
+        40,
+        &["sum to", "the index has", "no serial order", "does not see it"],
+    );
 }
 
 #[test]

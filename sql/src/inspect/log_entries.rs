@@ -113,6 +113,12 @@ impl Transaction {
         }
         let lock =
             effects.locks.first().map(|lock| parse_lock_key(&lock.key)).transpose().map_err(storage)?;
-        Ok(Transaction { id: lock.map(|(_, _, id)| id), committed: Timestamp::ZERO })
+        // Versions that take the place of its intents.
+        let committed = effects
+            .writes
+            .first()
+            .filter(|_| lock.is_some())
+            .map_or(Timestamp::ZERO, |write| Timestamp(write.ts));
+        Ok(Transaction { id: lock.map(|(_, _, id)| id), committed })
     }
 }

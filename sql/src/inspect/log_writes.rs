@@ -25,11 +25,19 @@ table! {
 /// The state of a parallel commit of which the log has no verdict: it has committed if all of its intents are there.
 const STAGING: &str = "staging";
 
+/// What the log says of transactions whose writes stand in other entries than their commits.
+#[derive(Default)]
+struct Commits {
+    /// When those committed that laid intents, and what became of that.
+    of_intents: BTreeMap<TxnId, (Timestamp, &'static str)>,
+    /// Whose the versions are, by key and timestamp, that a range was owed.
+    of_owed: BTreeMap<(Bytes, u64), TxnId>,
+}
+
 struct Writes {
     reader: LogReader,
     objects: Objects,
-    /// When transactions committed whose writes stand in earlier entries, as intents, and what became of that.
-    commits: BTreeMap<TxnId, (Timestamp, &'static str)>,
+    commits: Commits,
     /// Where the keys lie that are wanted.
     spans: Vec<(Bytes, Bytes)>,
     /// Entries that were read and not shown yet.
@@ -40,13 +48,12 @@ fn open(inspected: &Inspected, wanted: &Wanted) -> Result<Box<dyn StoreRows>> {
     let objects = Objects::read(&*inspected.engine)?;
     let spans = objects.spans(wanted);
     let reader = reader(inspected)?;
-    let commits = commits_of_intents(reader.again().map_err(storage)?)?;
+    let commits = commits_elsewhere(reader.again().map_err(storage)?)?;
     Ok(Box::new(Writes { reader, objects, commits, spans, entries: VecDeque::new() }))
 }
 
-/// The commits of transactions that laid intents: their own entries write no row.
-fn commits_of_intents(mut reader: LogReader) -> Result<BTreeMap<TxnId, (Timestamp, &'static str)>> {
-    let (mut commits, records) = (BTreeMap::new(), local_keys::txn_records());
+fn commits_elsewhere(mut reader: LogReader) -> Result<Commits> {
+    let (mut commits, mut of_owed, records) = (BTreeMap::new(), BTreeMap::new(), local_keys::txn_records());
     while let Some(entries) = reader.next_entries().map_err(storage)? {
         for entry in entries.iter().filter(|entry| matches!(entry.fate, Fate::Applied | Fate::Unknown)) {
             let Some(Body::Command(effects)) = entry.payload.as_ref().map(|payload| &payload.body) else {
@@ -58,21 +65,28 @@ fn commits_of_intents(mut reader: LogReader) -> Result<BTreeMap<TxnId, (Timestam
                     Some(record) if record.status() == RecordStatus::Staging => {
                         commits.entry(id).or_insert((Timestamp(record.commit_ts), STAGING));
                     }
+                    Some(record) => {
+                        // Not as a part of the entry, all of which would stay in memory.
+                        let owed =
+                            record.owed.iter().map(|write| (Bytes::copy_from_slice(&write.key), write.ts));
+                        of_owed.extend(owed.map(|version| (version, id)));
+                    }
                     None if commits.get(&id).is_some_and(|(_, state)| *state == STAGING) => {
                         commits.remove(&id);
                     }
-                    _ => {}
+                    None => {}
                 }
             }
+            // By far the most are commits of one entry, which has their writes and a marker.
             if let Transaction { id: Some(id), committed } = Transaction::of(effects)?
-                && effects.writes.is_empty()
+                && (effects.writes.is_empty() || effects.local.len() != 1)
                 && !committed.is_zero()
             {
                 commits.insert(id, (committed, state(entry.fate)));
             }
         }
     }
-    Ok(commits)
+    Ok(Commits { of_intents: commits, of_owed })
 }
 
 impl StoreRows for Writes {
@@ -99,7 +113,9 @@ impl Writes {
         let is_wanted = |key: &[u8]| self.spans.iter().any(|(start, end)| in_span(key, start, end));
         for write in effects.writes.iter().filter(|write| is_wanted(&write.key)) {
             let operation = if write.value.is_some() { "write" } else { "delete" };
-            let (id, outcome) = (transaction.id, (Timestamp(write.ts), state(entry.fate)));
+            let id =
+                transaction.id.or_else(|| self.commits.of_owed.get(&(write.key.clone(), write.ts)).copied());
+            let outcome = (Timestamp(write.ts), state(entry.fate));
             rows.push(self.row(entry, (id, outcome), &write.key, operation, write.value.as_ref())?);
         }
         for lock in &effects.locks {
@@ -108,7 +124,7 @@ impl Writes {
                 Some(value) => decode_lock_value(&lock.key, value.clone()).and_then(|lock| values(key, lock)),
                 None => Ok(vec![(Bytes::copy_from_slice(key), Vec::new())]),
             };
-            let outcome = match (entry.fate, self.commits.get(&id)) {
+            let outcome = match (entry.fate, self.commits.of_intents.get(&id)) {
                 (Fate::Applied, Some(outcome)) => *outcome,
                 (Fate::Applied, None) => (Timestamp::ZERO, "uncommitted"),
                 (fate, _) => (Timestamp::ZERO, state(fate)),

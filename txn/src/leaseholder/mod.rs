@@ -16,8 +16,7 @@
 //! - [`tenure`], [`resume`]: from when to when all of this holds, and what outlives it
 //! - [`watched`], [`followed`]: commits that gateways want to know of
 //! - [`ranges`]: commands and commits over several ranges
-//! - [`staging`]: how these, and those over crews, take one replication until the answer
-//! - [`keys`], [`prepared`]: where there are several crews, whose keys are whose, and commits over them
+//! - [`keys`], [`prepared`]: where there are several crews, whose keys are whose, and commits over them; [`staging`]: their parallel commit
 //!
 //! The local gateway calls it as functions on plain arguments ([`crate::wire`] tells of the others). All that is here is
 //! there once a crew, and belongs to user keys, whatever ranges they lie in.
@@ -75,6 +74,7 @@ use self::latch::{LatchSet, Latches};
 use self::live::LiveTxns;
 use self::lock_table::{LockTable, Owner};
 use self::prepared::AllPrepared;
+use self::ranges::Debts;
 use self::session::Gateways;
 use self::slot::Slots;
 use self::timestamp_cache::TimestampCache;
@@ -109,8 +109,8 @@ pub struct Leaseholder {
     pub live: LiveTxns,
     /// From a commit until its intents begin to be resolved.
     resolve_lag: Duration,
-    /// Whether records go out together with the intents.
-    stages: bool,
+    /// Commits over ranges that are not through.
+    debts: Debts,
     /// Mistakes planted by tests.
     pub faults: Faults,
     /// The range whose lease it has: that stands for its crew.
@@ -175,7 +175,7 @@ impl Leaseholder {
             holders: IntentHolders::default(),
             live: LiveTxns::new(thresholds.gc),
             resolve_lag: Duration::from_micros(config.resolve_lag_micros),
-            stages: config.parallel_commit,
+            debts: Debts::default(),
             faults: config.faults,
             captain,
             lease,

@@ -77,7 +77,7 @@ use super::intent_holder::IntentHolder;
 use super::latch::{LatchGuard, LatchSet};
 use super::lock::{Patience, TakenLock};
 use super::lock_table::Requester;
-use super::ranges::{lay_commit, propose_apart, resolution};
+use super::ranges::{lay_commit, propose_apart, replacement, resolution};
 use super::record::{RecordSpan, RecordStatus, TxnRecord};
 use super::slot::KeyHash;
 use super::{Leaseholder, Own};
@@ -774,7 +774,16 @@ async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended:
     };
     let spans = leaseholder.own_parts(first, &behind(last).into());
     let end = resolution(&prepared.identity.txn_id, &spans, (Timestamp(commit_ts), &ignored));
-    while let Err(error) = propose_apart(&leaseholder.store, leaseholder.lease, end.clone()).await {
+    // Of what an earlier leaseholder has laid the values are not known here.
+    let mut known = Some(prepared.what.writes()).filter(|writes| !writes.is_empty()).map(|writes| {
+        let Effects { writes, .. } =
+            leaseholder.evaluate(writes.to_vec(), &prepared.identity, prepared.what.commits_at());
+        replacement(&prepared.identity.txn_id, writes, commit_ts != 0)
+    });
+    while let Err(error) =
+        propose_apart(&leaseholder.store, leaseholder.lease, known.take().unwrap_or_else(|| end.clone()))
+            .await
+    {
         if leaseholder.is_over() {
             return latch.poison();
         }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::Leaseholder;
 use super::commit::TxnIdentity;
 use super::latch::LatchGuard;
-use super::ranges::{Committing, Replicated, replicate};
+use super::ranges::{Replicated, replicate};
 use crate::{CancelToken, TxnError};
 
 /// What is canceled while its outcome is on the way is waited for so much longer: mostly it is known by then, and can be
@@ -79,13 +79,12 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<Option<UnderWay>, TxnError> {
         self.samples.note(&effects.writes);
-        let commit = Committing { identity, may_stage: self.stages };
-        self.propose_as(Some(commit), lease, effects, Some(latch), answers_first, cancel).await
+        self.propose_as(Some(identity), lease, effects, Some(latch), answers_first, cancel).await
     }
 
     async fn propose_as(
         self: &Arc<Leaseholder>,
-        commit: Option<Committing>,
+        commit: Option<TxnIdentity>,
         lease: Lease,
         effects: Effects,
         mut latch: Option<LatchGuard>,
@@ -103,7 +102,7 @@ impl Leaseholder {
         let is_split = self.store.is_split() && !is_stale;
         let certainty = (answers_first && !is_watched).then(Certainty::default);
         let told = certainty.clone();
-        let outcome = Box::pin(replicate(Arc::clone(&self.store), lease, effects, commit, is_split, told));
+        let outcome = Box::pin(replicate(Arc::clone(self), lease, effects, commit, is_split, told));
         let mut under_way = UnderWay { leaseholder: Arc::clone(self), latch, outcome: Some(outcome) };
         let proposed = under_way.outcome.as_mut().expect("just put there");
         let proposed = until_certain(proposed, certainty.as_ref());
@@ -128,12 +127,12 @@ impl Leaseholder {
         mut latch: Option<LatchGuard>,
         Replicated { outcome, left }: Replicated,
     ) -> Result<Option<oneshot::Receiver<()>>, TxnError> {
-        let finished = left.map(|unresolved| {
+        let finished = left.map(|owed| {
             let (sender, finished) = oneshot::channel::<()>();
             let (leaseholder, latch) = (Arc::clone(self), latch.take());
             latch.iter().for_each(LatchGuard::tell);
             let finish = async move {
-                leaseholder.finish(unresolved, latch).await;
+                leaseholder.finish(owed, latch).await;
                 drop(sender);
             };
             self.store.env().runtime.spawn("end of a commit over ranges", Box::pin(finish));

@@ -10,56 +10,61 @@
 //!
 //! # Commits over several ranges
 //!
-//! Several entries are never one commit. So a commit whose keys lie in one range is one entry, as ever; otherwise it is made
-//! of what large transactions leave, too:
+//! Several entries are never one commit. So a commit whose keys lie in one range is one entry, as ever; otherwise one entry decides, and
+//! says what the others are to be:
 //!
-//! 1. each range gets intents with the new values, all at once. Until there is a record they mean nothing;
-//! 2. the record, committed, and the marker (R7) are one entry of the range that has the anchor: this decides, and the client has
-//!    its answer;
-//! 3. each range moves the values of its intents to where they are read; then the record goes.
+//! 1. the range that has the anchor gets its new versions, the marker (R7), and a record with the versions that are *owed* to the other
+//!    ranges. The client has its answer;
+//! 2. the other ranges get their versions, all at once;
+//! 3. the record goes, a moment later and together with others.
 //!
-//! Unless the keys are many, a staging record goes with the intents, and the client has its answer after the first step
-//! ([`super::staging`]).
+//! The keys stay latched at the commit timestamp until the second step is done: whoever reads or writes one of them waits as for any
+//! write that is under way, and keys between them are no concern of it (R21). No intents are needed, as nobody serves these keys but who has
+//! the record, too: **a new leaseholder pays what is owed before it serves** ([`super::recovery`]), and no range is split apart while something is.
 //!
-//! The keys stay latched at the commit timestamp until the third step is done, so nobody on this node ever meets such an
-//! intent: whoever reads or writes one of these keys waits as for any write that is under way, and keys between them are no
-//! concern of it (R21). What a crash leaves, or a lease that is over, recovery ends by the record ([`super::recovery`]). Where the commit fails
-//! the keys stay latched until its intents are gone.
+//! What was paid before is known by the key's newest version, which is that one or a later one. Unless that was a deletion and is collected: but
+//! thresholds wait for latches, so where one has passed the commit, that was paid.
 //!
-//! Commits over several crews go the same way, with a leaseholder for each: [`super::prepared`].
+//! Commits over several crews do need intents: [`super::prepared`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan, VersionWrite};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength, TxnId};
+use cairn_kv::version::in_span;
+use cairn_kv::{Timestamp, thresholds};
 use cairn_raft::store::{FIRST_RANGE, MAX_COMMAND_BYTES};
 use cairn_raft::{Certainty, Lease, ProposeError, RangeId, Ranges, Store};
+use parking_lot::Mutex;
 use prost::Message;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use super::Leaseholder;
-use super::admit::behind;
-use super::commit::TxnIdentity;
+use super::commit::{TxnIdentity, changed_leaseholder};
 use super::latch::LatchGuard;
-use super::record::{RecordSpan, TxnRecord};
-use super::staging::listed;
+use super::record::TxnRecord;
+use super::tenure::after;
+use crate::TxnError;
 
 /// Why effects that were made here are taken apart without an error.
 const OWN: &str = "its own effects are well-formed";
 
-/// Between two attempts to end a commit's intents.
+/// Between two attempts to pay what a commit owes.
 const TRY_AGAIN: Duration = Duration::from_millis(20);
 
-/// Bytes of a command beside those of its locks, for each of them.
-const LOCK_FRAME: usize = 8;
+/// Records are gathered for so long before they go.
+const REMOVE_EVERY: Duration = Duration::from_millis(20);
+
+/// Bytes of a command beside those of its locks and records, for each of them.
+const WRITE_FRAME: usize = 8;
 
 /// What came of effects that were to be replicated.
 pub(super) struct Replicated {
     pub(super) outcome: Result<(), ProposeError>,
-    /// Intents that are still there, whether they are committed or not.
-    pub(super) left: Option<Unresolved>,
+    /// What a commit over several ranges has left to do.
+    pub(super) left: Option<Owed>,
 }
 
 impl From<Result<(), ProposeError>> for Replicated {
@@ -68,36 +73,34 @@ impl From<Result<(), ProposeError>> for Replicated {
     }
 }
 
-/// A commit over several ranges that is decided: its intents are still there.
-pub(super) struct Unresolved {
-    identity: TxnIdentity,
-    /// Zero: it has failed.
-    commit_ts: Timestamp,
-    /// First key, and the one behind the last.
-    span: (Bytes, Bytes),
-    /// Other crews have intents of it, too, and need the record.
-    is_elsewhere: bool,
-    /// Its record, if that does not say yet how it has ended.
-    staging: Option<TxnRecord>,
+/// Versions of a transaction that has committed, which their ranges do not have yet.
+pub(super) struct Owed {
+    writes: Vec<VersionWrite>,
+    /// What removes its record, unless other crews need that.
+    removal: Option<RawWrite>,
+    _keeps_crew: OwnedRwLockReadGuard<()>,
 }
 
-/// The transaction that effects are the commit of.
-pub(super) struct Committing {
-    pub(super) identity: TxnIdentity,
-    /// Its record may go out together with its intents.
-    pub(super) may_stage: bool,
+/// What a leaseholder knows of its commits over ranges.
+#[derive(Default)]
+pub(super) struct Debts {
+    /// Shared by those that owe something: who splits a range apart waits for them.
+    pub(super) crew: Arc<RwLock<()>>,
+    /// Removals of the records of those that have paid.
+    paid: Mutex<Vec<RawWrite>>,
 }
 
 /// Replicates and applies effects wherever their keys are. With a `commit` all or nothing of them takes effect; without one each
 /// range's part counts by itself. `certainty` is told where one entry decides.
 pub(super) async fn replicate(
-    store: Arc<Store>,
+    leaseholder: Arc<Leaseholder>,
     lease: Lease,
     effects: Effects,
-    commit: Option<Committing>,
+    commit: Option<TxnIdentity>,
     is_split: bool,
     certainty: Option<Certainty>,
 ) -> Replicated {
+    let store = &leaseholder.store;
     let effects = if is_split {
         effects
     } else {
@@ -107,8 +110,11 @@ pub(super) async fn replicate(
         }
     };
     match commit {
-        Some(commit) => Box::pin(commit_over_ranges(&store, lease, commit, effects)).await,
-        None => Box::pin(propose_apart(&store, lease, effects)).await.into(),
+        Some(identity) => match Box::pin(commit_over_ranges(&leaseholder, lease, identity, effects)).await {
+            Ok(left) => Replicated { outcome: Ok(()), left },
+            Err(error) => Err(error).into(),
+        },
+        None => Box::pin(propose_apart(store, lease, effects)).await.into(),
     }
 }
 
@@ -239,7 +245,7 @@ fn intents(identity: &TxnIdentity, writes: Vec<VersionWrite>, record: Option<Raw
     let first = Effects { local: record.into_iter().collect(), ..empty() };
     let (mut bytes, mut commands) = (first.encoded_len(), vec![first]);
     for lock in locks {
-        let len = lock.encoded_len() + LOCK_FRAME;
+        let len = lock.encoded_len() + WRITE_FRAME;
         if bytes + len > MAX_COMMAND_BYTES {
             commands.push(empty());
             bytes = 0;
@@ -248,6 +254,18 @@ fn intents(identity: &TxnIdentity, writes: Vec<VersionWrite>, record: Option<Raw
         commands.last_mut().expect("never empty").locks.push(lock);
     }
     commands
+}
+
+/// What puts new versions in the place of the intents that were laid of them; without `has_committed` these just go. Unlike [`resolution`] it looks
+/// for nothing, which at a key that is written all the time would pass what is left of all earlier intents; but it must be applied only once.
+pub(super) fn replacement(txn_id: &TxnId, writes: Vec<VersionWrite>, has_committed: bool) -> Effects {
+    let gone = |write: &VersionWrite| RawWrite {
+        key: mvcc::lock_key(&write.key, Strength::Intent, txn_id),
+        value: None,
+    };
+    let locks = writes.iter().map(gone).collect();
+    let writes = if has_committed { writes } else { Vec::new() };
+    Effects { format: EFFECTS_FORMAT, writes, locks, ..Effects::default() }
 }
 
 /// What ends the intents that a transaction has in some spans, as committed, or with zero as aborted; values of the numbers `ignored` are
@@ -267,99 +285,124 @@ pub(super) fn resolution(
     Effects { format: EFFECTS_FORMAT, resolves: spans.collect(), ..Effects::default() }
 }
 
-/// Commits effects: by one entry where one range has all keys, else by intents and a record.
+/// Commits effects by one entry of the range that has the anchor.
 async fn commit_over_ranges(
-    store: &Store,
+    leaseholder: &Leaseholder,
     lease: Lease,
-    Committing { identity, may_stage }: Committing,
+    identity: TxnIdentity,
     effects: Effects,
-) -> Replicated {
-    let effects = match propose_whole(store, lease, effects).await {
-        Ok(Some(effects)) => effects,
-        outcome => return outcome.map(|_| ()).into(),
+) -> Result<Option<Owed>, ProposeError> {
+    let store = &leaseholder.store;
+    let Some(Effects { mut writes, mut local, .. }) = propose_whole(store, lease, effects).await? else {
+        return Ok(None);
     };
-    let Effects { writes, mut local, .. } = effects;
+    let keeps_crew = Arc::clone(&leaseholder.debts.crew).read_owned().await;
+    let commit_ts = Timestamp(writes.first().expect("what lies in several ranges has keys").ts);
     // With intents elsewhere, too, it has a record already.
     let elsewhere = TxnRecord::take(&identity, &mut local).map_or(Vec::new(), |record| record.spans);
-    let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
-        unreachable!("what lies in several ranges has keys")
-    };
-    let (commit_ts, span) = (Timestamp(first.ts), (first.key.clone(), Bytes::from(behind(&last.key))));
-    let is_elsewhere = !elsewhere.is_empty();
-    let mut spans = vec![RecordSpan { start: span.0.clone(), end: span.1.clone() }];
-    spans.extend(elsewhere);
-    // Other crews end their intents as soon as they hear of it, which must not be before the record says so.
-    let keys = listed(writes.iter().map(|write| &write.key)).filter(|_| may_stage && !is_elsewhere);
-    let staging = keys.map(|keys| TxnRecord::staging(&identity, commit_ts, spans.clone(), keys));
-    let decided = match lay_commit(store, lease, &identity, writes, staging.as_ref()).await {
-        laid if staging.is_some() => laid,
-        // Marker and record have one anchor, so this is one entry.
-        Ok(()) => {
-            local.push(TxnRecord::committed(&identity, commit_ts, spans, Vec::new()).store(&identity));
-            let decision = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };
-            let decided = propose_whole(store, lease, decision).await;
-            decided.map(|left| assert!(left.is_none(), "one anchor"))
+    let removal = elsewhere.is_empty().then(|| TxnRecord::remove(&identity));
+    let mut owed = Vec::new();
+    loop {
+        let Some(range) = ranges_of(store)?.find(&identity.anchor).cloned() else {
+            return Err(ProposeError::Unavailable("this node has no replica of the range any more".into()));
+        };
+        owed.extend(writes.extract_if(.., |write| !in_span(&write.key, &range.start, &range.end)));
+        let record = TxnRecord::owing(&identity, commit_ts, elsewhere.clone(), &owed);
+        let local = local.iter().cloned().chain([record.store(&identity)]).collect();
+        match propose_whole(
+            store,
+            lease,
+            Effects { format: EFFECTS_FORMAT, writes, local, ..Effects::default() },
+        )
+        .await?
+        {
+            // It was split meanwhile.
+            Some(refused) => writes = refused.writes,
+            None => return Ok(Some(Owed { writes: owed, removal, _keeps_crew: keeps_crew })),
         }
-        // Without a record nothing is committed, whatever there is of the intents.
-        Err(ProposeError::Ambiguous(reason)) => Err(ProposeError::Unavailable(reason)),
-        Err(error) => Err(error),
-    };
-    if matches!(decided, Err(ProposeError::Ambiguous(_))) {
-        // The store takes no commands any more, or none under this lease.
-        return decided.into();
-    }
-    let commit_ts = if decided.is_ok() { commit_ts } else { Timestamp::ZERO };
-    Replicated {
-        outcome: decided,
-        left: Some(Unresolved { identity, commit_ts, span, is_elsewhere, staging }),
     }
 }
 
 impl Leaseholder {
-    /// Makes visible what a commit over several ranges has left, or removes it where that has failed; then releases its latches
-    /// and removes its record.
-    pub(super) async fn finish(self: Arc<Leaseholder>, unresolved: Unresolved, latch: Option<LatchGuard>) {
-        let is_committed = !unresolved.commit_ts.is_zero();
-        if let Some(record) = &unresolved.staging
-            && self.end_staging(&unresolved.identity, record, Some(is_committed)).await.is_none()
-        {
+    /// Pays what a commit over several ranges owes, then releases its latches.
+    pub(super) async fn finish(self: &Arc<Leaseholder>, owed: Owed, latch: Option<LatchGuard>) {
+        let Owed { mut writes, removal, _keeps_crew } = owed;
+        if self.faults.half_commits {
+            writes.clear();
+        }
+        if let Err(error) = self.pay(writes).await {
+            tracing::info!(%error, "what a commit owes is left to recovery");
             return latch.into_iter().for_each(LatchGuard::poison);
         }
-        let (txn_id, (first, behind_last)) = (&unresolved.identity.txn_id, &unresolved.span);
-        let spans = self.own_parts(first, behind_last);
-        let mut end = resolution(txn_id, &spans, (unresolved.commit_ts, &[]));
-        if self.faults.half_commits && is_committed {
-            // What lies behind the first key is taken for aborted.
-            let mut rest = resolution(txn_id, &spans, (Timestamp::ZERO, &[])).resolves;
-            let cut = Bytes::from(behind(&unresolved.span.0));
-            rest[0].start = cut.clone();
-            end.resolves[0].end = cut;
-            end.resolves.append(&mut rest);
+        drop(latch);
+        if let Some(removal) = removal {
+            self.remove_soon(removal);
         }
-        while let Err(error) = propose_apart(&self.store, self.lease, end.clone()).await {
-            if self.is_over() {
-                // Whoever has the next lease resolves what is left.
-                tracing::info!(%error, "the intents of a commit are left to recovery");
-                if let Some(latch) = latch {
-                    latch.poison();
-                }
-                return;
-            }
+    }
+
+    /// Gives ranges versions that they lack, whose keys nobody else writes meanwhile. Fails only when the tenure is over.
+    pub(super) async fn pay(&self, mut writes: Vec<VersionWrite>) -> Result<(), TxnError> {
+        while !writes.is_empty() {
+            let effects = Effects { format: EFFECTS_FORMAT, writes: writes.clone(), ..Effects::default() };
+            let Err(error) = propose_parts(&self.store, self.lease()?, effects).await else { break };
             // Most replicas are out of reach for a moment.
+            tracing::debug!(%error, "what a commit owes is paid later");
             self.store.env().runtime.sleep(TRY_AGAIN).await;
+            writes = self.unpaid(writes)?;
         }
-        if let Some(mut latch) = latch
-            && !is_committed
-        {
-            latch.did_not_write();
+        Ok(())
+    }
+
+    /// Those of some versions that were owed which their ranges still lack.
+    pub(super) fn unpaid(&self, owed: Vec<VersionWrite>) -> Result<Vec<VersionWrite>, TxnError> {
+        let (ranges, mut unpaid, mut value) = (self.store.ranges(), Vec::new(), Vec::new());
+        // What is another crew's by now was paid before it became that.
+        for write in owed.into_iter().filter(|write| self.has_key(&write.key)) {
+            let newest = mvcc::get(self.engine(), &write.key, Timestamp::MAX, &mut value)?.ts;
+            // Asked after the look (R4).
+            let collected = match self.keys {
+                None => self.store.thresholds(),
+                // Those of other crews do not wait for latches here.
+                Some(_) => thresholds::of_range(
+                    self.engine(),
+                    &ranges.find(&write.key).ok_or_else(changed_leaseholder)?.start,
+                )?,
+            };
+            if newest.max(collected.tombstone).max(collected.gc) < Timestamp(write.ts) {
+                unpaid.push(VersionWrite { supersedes: None, ..write });
+            }
         }
-        if !is_committed || unresolved.is_elsewhere {
+        Ok(unpaid)
+    }
+
+    /// Has a record removed together with those that come in the next moments.
+    fn remove_soon(self: &Arc<Leaseholder>, removal: RawWrite) {
+        let mut paid = self.debts.paid.lock();
+        paid.push(removal);
+        if paid.len() > 1 {
             return;
         }
-        let local = vec![TxnRecord::remove(&unresolved.identity)];
-        let removal = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };
-        if let Err(error) = propose_whole(&self.store, self.lease, removal).await {
-            tracing::warn!(%error, "the record of a commit is left to recovery");
+        drop(paid);
+        let alive = Arc::downgrade(self);
+        let task = async move {
+            let Some(leaseholder) = after(REMOVE_EVERY, &alive).await else { return };
+            let paid = std::mem::take(&mut *leaseholder.debts.paid.lock());
+            if let Err(error) = leaseholder.remove_records(&paid).await {
+                tracing::debug!(%error, "records of commits are left to recovery");
+            }
+        };
+        self.store.env().runtime.spawn("records of commits over ranges", Box::pin(task));
+    }
+
+    /// Has records removed, by few commands. Fails only when the tenure is over.
+    pub(super) async fn remove_records(&self, removals: &[RawWrite]) -> Result<(), TxnError> {
+        let longest = removals.iter().map(|removal| removal.encoded_len() + WRITE_FRAME).max().unwrap_or(1);
+        for local in removals.chunks(MAX_COMMAND_BYTES / 2 / longest) {
+            let effects = Effects { format: EFFECTS_FORMAT, local: local.to_vec(), ..Effects::default() };
+            while propose_parts(&self.store, self.lease()?, effects.clone()).await.is_err() {
+                self.store.env().runtime.sleep(TRY_AGAIN).await;
+            }
         }
+        Ok(())
     }
 }

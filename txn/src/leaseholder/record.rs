@@ -2,10 +2,11 @@
 //!
 //! Pending (with the first intents) → committed (with the spans of the intents) → resolved and
 //! removed. A transaction that aborts resolves its intents and removes the record; after a crash,
-//! pending means aborted. A small commit over ranges begins with a staging record instead ([`super::staging`]).
+//! pending means aborted. A small commit over crews begins with a staging record instead ([`super::staging`]), and one over
+//! the ranges of one crew has a record and no intents ([`super::ranges`]).
 
 use bytes::Bytes;
-use cairn_kv::effects::RawWrite;
+use cairn_kv::effects::{RawWrite, VersionWrite};
 use cairn_kv::engine::Cf;
 use cairn_kv::{Error, Timestamp, local_keys};
 use prost::Message;
@@ -16,8 +17,8 @@ use super::commit::TxnIdentity;
 /// The format of records that are pending or committed.
 const RECORD_FORMAT: u32 = 1;
 
-/// That of staging ones, which earlier binaries must not take for aborted; the newest that this one reads.
-const STAGING_FORMAT: u32 = 2;
+/// That of those which are staging or owe versions, which earlier binaries must not just remove; the newest that this one reads.
+const NEWEST_FORMAT: u32 = 2;
 
 /// How far a transaction has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ::prost::Enumeration)]
@@ -68,6 +69,9 @@ pub struct TxnRecord {
     /// All keys that it writes, when staging.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub keys: Vec<Bytes>,
+    /// Versions that other ranges of its crew are to get, or have got.
+    #[prost(message, repeated, tag = "8")]
+    pub owed: Vec<VersionWrite>,
 }
 
 impl TxnRecord {
@@ -96,7 +100,21 @@ impl TxnRecord {
             spans,
             ignored_seqs,
             keys: Vec::new(),
+            owed: Vec::new(),
         }
+    }
+
+    /// The same of one that owes versions to other ranges of its crew, and has intents only where other crews have the keys.
+    pub fn owing(
+        identity: &TxnIdentity,
+        commit_ts: Timestamp,
+        elsewhere: Vec<RecordSpan>,
+        owed: &[VersionWrite],
+    ) -> TxnRecord {
+        // Who pays by the record looks what is superseded.
+        let plain = |write: &VersionWrite| VersionWrite { fresh: false, supersedes: None, ..write.clone() };
+        let committed = TxnRecord::committed(identity, commit_ts, elsewhere, Vec::new());
+        TxnRecord { format: NEWEST_FORMAT, owed: owed.iter().map(plain).collect(), ..committed }
     }
 
     /// The record of a transaction that has committed once each of `keys`, which lie in `spans`, has its intent.
@@ -107,7 +125,7 @@ impl TxnRecord {
         keys: Vec<Bytes>,
     ) -> TxnRecord {
         let committed = TxnRecord::committed(identity, commit_ts, spans, Vec::new());
-        TxnRecord { format: STAGING_FORMAT, status: RecordStatus::Staging.into(), keys, ..committed }
+        TxnRecord { format: NEWEST_FORMAT, status: RecordStatus::Staging.into(), keys, ..committed }
     }
 
     /// Takes a transaction's record out of what is to be stored, if it is there.
@@ -133,8 +151,8 @@ impl TxnRecord {
         let record = TxnRecord::decode(value)
             .map_err(|error| Error::Corruption(format!("local: bad transaction record: {error}")))?;
         match (record.format, record.status()) {
-            (found, _) if found > STAGING_FORMAT => {
-                Err(Error::NewerFormat { found, supported: STAGING_FORMAT })
+            (found, _) if found > NEWEST_FORMAT => {
+                Err(Error::NewerFormat { found, supported: NEWEST_FORMAT })
             }
             (0, _) | (_, RecordStatus::Unspecified) => {
                 Err(Error::Corruption("local: bad transaction record".into()))

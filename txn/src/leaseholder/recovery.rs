@@ -1,6 +1,6 @@
 //! What a start makes of transactions that the last stop cut off.
 //!
-//! Their intents are the whole truth about where they wrote, and there are none but theirs: one pass
+//! What records say is owed to other ranges is paid ([`super::ranges`]). Beside that their intents are the whole truth about where they wrote, and there are none but theirs: one pass
 //! over `lock` finds the transactions, their records say how they ended (none, or a pending one:
 //! aborted), and resolution by span ends them, in the order of their commits: blocks of intents may lie on those of an
 //! earlier transaction. Then the records that are left are removed.
@@ -19,9 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::effects::VersionWrite;
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::{self, Strength, TxnId, block};
 use cairn_kv::{Timestamp, local_keys};
+use futures_util::future::try_join_all;
 
 use super::Leaseholder;
 use super::admit::behind;
@@ -116,11 +118,17 @@ pub async fn recover(
         leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), last, None).await?;
     }
     doubted.into_iter().for_each(|holder| leaseholder.recall_many(holder));
+    let owed = records.values().map(|record| async {
+        leaseholder.pay(leaseholder.unpaid(payable(leaseholder, &record.owed)?)?).await
+    });
+    // All at once, as the outage lasts for as long: a key that is still owed was latched, so no two have it.
+    try_join_all(owed).await?;
     // Records whose intents are gone: the stop came between. Or, of staging ones, those have never come.
     let left = read_records(leaseholder)?.into_iter().filter(|((_, txn_id), record)| {
         let goes_on = awaited.contains(txn_id) && record.status() == RecordStatus::Pending;
         !taken_up.contains(txn_id) && !goes_on
     });
+    let mut removals = Vec::new();
     for ((anchor, txn_id), record) in left {
         let identity = TxnIdentity { txn_id, anchor, start_ts: Timestamp(record.start_ts) };
         if is_elsewhere(leaseholder, &record) {
@@ -129,10 +137,24 @@ pub async fn recover(
             leaseholder.store.env().runtime.spawn("end of an earlier commit over crews", Box::pin(task));
             continue;
         }
-        let remove = TxnRecord::remove(&identity);
-        leaseholder.resolve(txn_id, &[], (Timestamp::ZERO, &[]), Some(remove), None).await?;
+        removals.push(TxnRecord::remove(&identity));
     }
+    leaseholder.remove_records(&removals).await?;
     Ok(going_on)
+}
+
+/// Those of some versions that were owed whose keys have no intents. Where a range leads, others were paid. In a stopped follower, whose ranges have come
+/// differently far, the intents may be older, and must not find a version above them.
+fn payable(leaseholder: &Leaseholder, owed: &[VersionWrite]) -> Result<Vec<VersionWrite>, TxnError> {
+    let mut payable = Vec::new();
+    for write in owed {
+        if leaseholder.latches.holding(&write.key).is_none()
+            && leaseholder.intent_of_other(&write.key, None)?.is_none()
+        {
+            payable.push(write.clone());
+        }
+    }
+    Ok(payable)
 }
 
 /// Whether a transaction has committed that other crews may have intents of.

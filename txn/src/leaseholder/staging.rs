@@ -3,7 +3,7 @@
 //! Such a record is *staging*, and lists the keys that the transaction writes. **The transaction has committed when that record and an intent
 //! at each of these keys are replicated**, whether or not anybody knows it. Who has seen all of them arrive answers the client: after
 //! one replication, where intents and then a record take two. Behind the answer the anchor's leaseholder makes it *explicit*: the record says
-//! committed, with the marker (R7). From there on it is as any commit with intents ([`super::ranges`], [`super::prepared`]).
+//! committed, with the marker (R7). From there on it is as any commit over crews ([`super::prepared`]).
 //!
 //! Whatever could make the transaction fail is looked at before the intents of that part are laid, so an intent is its leaseholder's yes. A
 //! leaseholder without writes leaves no such word: where one takes part, the commit waits for it and is decided by the record alone.

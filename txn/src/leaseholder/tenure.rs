@@ -71,7 +71,7 @@ impl Leaseholder {
     /// Has a range begin with the key `at` that another node can lead, as what will be split from it. This tenure ends with it, and
     /// another one begins.
     ///
-    /// What commits over several ranges or crews have left there is found by both sides, as any that a leaseholder has left. Of a large
+    /// What commits over several crews have left there is found by both sides, as any that a leaseholder has left; those over ranges are waited for. Of a large
     /// transaction each side would find a part only while it goes on: so there must be none, nor may one begin meanwhile.
     pub async fn split_apart(&self, at: &Bytes) -> Result<(), TxnError> {
         if self.store.is_alone() {
@@ -81,6 +81,7 @@ impl Leaseholder {
         let mut patience = self.store.env().runtime.sleep(PATIENCE);
         let outcome = loop {
             if self.holders.is_empty() {
+                let _nothing_is_owed = self.debts.crew.write().await;
                 break self.store.split_apart(at, self.lease).await.map_err(no_timestamp);
             }
             tokio::select! {

@@ -187,10 +187,13 @@ fn round_trips(parallel_commit: bool, is_apart: bool) -> u64 {
 
 #[test]
 fn a_parallel_commit_saves_a_round_trip() {
-    // Intents and record.
-    assert_eq!((round_trips(false, false), round_trips(true, false)), (2, 1));
-    // Before them the other leaseholders prepare, and are told to settle.
+    // The other leaseholders prepare and are told to settle; intents and record are replicated.
     assert_eq!((round_trips(false, true), round_trips(true, true)), (4, 3));
+}
+
+#[test]
+fn a_commit_over_ranges_of_one_crew_takes_one_round_trip() {
+    assert_eq!(round_trips(true, false), 1);
 }
 
 /// The gateway's words are slow to reach one leaseholder, and some time into a commit the anchor gets another one. Whether what the
