@@ -1,6 +1,6 @@
 //! Domains: from a definition to the texts that the catalog keeps, and the check of values.
 
-use std::sync::Arc;
+use std::cell::Cell;
 
 use super::Binder;
 use super::coerce::NOWHERE;
@@ -9,12 +9,11 @@ use super::shared::Shared;
 use crate::ast::{self, Expr, Ident};
 use crate::catalog::{CatalogReader, Oid};
 use crate::error::{Result, SqlError, SqlState};
-use crate::expr::program::evaluate_constant;
-use crate::expr::{EvalContext, Scalar};
+use crate::expr::{EvalContext, Program, Scalar};
 use crate::func::{BELONGS, ELEMENTS_BELONG};
-use crate::plan::{PlanSettings, print};
+use crate::plan::{PlanSettings, print, with_stack};
 use crate::types::domain::{Domain, DomainCheck, split};
-use crate::types::{Datum, TextContext, Type, TypeKind};
+use crate::types::{Datum, Type, TypeKind};
 
 /// What a value is called in conditions.
 const VALUE: &str = "VALUE";
@@ -23,17 +22,38 @@ const VALUE: &str = "VALUE";
 /// same ones.
 const MAX_RESTRICTING: usize = 8;
 
-/// Fails for a value that does not belong to a domain, where a value is read that has others in it.
-pub fn check_domain(catalog: &dyn CatalogReader, text: TextContext, oid: Oid, value: &Datum) -> Result<()> {
-    let Some(base) = text.names.as_ref().and_then(|names| Some(names.domain(oid)?.base)) else {
+thread_local! {
+    /// Calls of [`check_domain`] that are under way: a condition may make a value that has the domain in it again.
+    static CHECKING: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Fails unless values belong to a domain that stand within another one, as its fields or elements.
+pub fn check_domain(
+    catalog: &dyn CatalogReader,
+    context: &EvalContext,
+    oid: Oid,
+    values: &[Datum],
+) -> Result<()> {
+    let Some(base) = context.text.names.as_ref().and_then(|names| Some(names.domain(oid)?.base)) else {
         return Ok(());
     };
-    let text = Arc::new(text);
-    let settings = PlanSettings { text: text.clone(), ..PlanSettings::default() };
-    let value = Scalar::Const { value: value.clone(), ty: base };
-    let bound = Binder::new(catalog, &settings, &[]).belonging(value, Some(oid))?;
-    let context = EvalContext { text, ..EvalContext::constant() };
-    evaluate_constant(&bound, &context).map(drop)
+    let depth = CHECKING.get();
+    if depth >= MAX_RESTRICTING {
+        return Err(too_deep());
+    }
+    CHECKING.set(depth + 1);
+    let checked = with_stack(|| {
+        let settings = PlanSettings { text: context.text.clone(), ..PlanSettings::default() };
+        let value = Scalar::Column { index: 0, ty: base };
+        let program = Program::compile(&Binder::new(catalog, &settings, &[]).belonging(value, Some(oid))?)?;
+        values.chunks(1).try_for_each(|row| program.eval_row(context, row).map(drop))
+    });
+    CHECKING.set(depth);
+    checked
+}
+
+fn too_deep() -> SqlError {
+    SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
 }
 
 impl Binder<'_> {
@@ -159,7 +179,7 @@ impl Binder<'_> {
     /// Binds a domain's conditions or an argument's default, but not without end.
     pub(super) fn nested<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         if self.restricting >= MAX_RESTRICTING {
-            return Err(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded"));
+            return Err(too_deep());
         }
         self.restricting += 1;
         let bound = bind(self);

@@ -2,8 +2,10 @@
 
 use super::args::{oid, text};
 use super::{Body, Builtin};
+use crate::bind::check_domain;
 use crate::expr::EvalContext;
 use crate::types::builtin::{Any, AnyElement, Oid};
+use crate::types::domain::split;
 use crate::types::{Datum, TextContext};
 use crate::{Result, SqlError, SqlState};
 
@@ -17,10 +19,13 @@ pub static ELEMENTS_BELONG: Builtin =
     Builtin::new("elements_belong", &[AnyElement, Oid], AnyElement, Body::Context(check_elements)).stable();
 
 fn check_elements(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    if c.text.names.is_none() {
-        return Err(SqlError::unsupported("an array of a domain here"));
+    // Conditions may ask for the time, the role or a setting.
+    let catalog = c.session.catalog().and_then(|source| source.reader()).filter(|_| c.text.names.is_some());
+    let catalog = catalog.ok_or_else(|| SqlError::unsupported("an array of a domain here"))?;
+    if let Datum::Array(array) = &args[0] {
+        check_domain(&catalog, c, split(oid(&args[1])).0, &array.items)?;
     }
-    c.text.belonging(args[0].clone(), Some(oid(&args[1])))
+    Ok(args[0].clone())
 }
 
 fn check(c: &EvalContext, args: &[Datum]) -> Result<Datum> {

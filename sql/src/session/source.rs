@@ -25,6 +25,7 @@ use crate::catalog::system::{
     CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
 };
 use crate::catalog::{Catalog, CatalogReader, Oid, RelationKind, TableDesc, oids};
+use crate::expr::EvalContext;
 use crate::plan::needs::Needs;
 use crate::role::{Acting, Roles};
 use crate::storage::size;
@@ -431,7 +432,8 @@ impl ObjectNames for Source {
     }
 
     fn check_domain(&self, oid: u32, value: &Datum) -> Result<()> {
-        check_domain(&self.names(), CatalogSource::text(self), oid, value)
+        let context = EvalContext { text: Arc::new(CatalogSource::text(self)), ..EvalContext::constant() };
+        check_domain(&self.names(), &context, oid, std::slice::from_ref(value))
     }
 
     fn type_name(&self, oid: u32) -> Option<String> {
