@@ -650,7 +650,10 @@ impl Transaction {
 
     /// Locks a relation until the transaction ends.
     pub(super) async fn lock_relation(&mut self, relation: Oid, strength: LockStrength) -> Result<()> {
-        if !self.has_locked(relation, strength) {
+        if self.has_locked(relation, strength) {
+            // A statement that has failed may only have put it off.
+            self.txn.lock_now(false).await?;
+        } else {
             self.txn.lock(&object_lock(relation), strength).await?;
             self.locked.push((relation, strength));
         }

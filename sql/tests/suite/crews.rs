@@ -89,6 +89,29 @@ fn rights_and_table_locks_hold_at_the_leaseholder_of_the_table() {
     });
 }
 
+#[test]
+fn a_table_that_a_failed_statement_has_not_got_is_locked_by_the_next_one() {
+    let cluster = Cluster::new(2, config());
+    cluster.run(async {
+        let [first, leads, other] = lead_apart(&cluster).await;
+        let mut owner = connect(&cluster, first).await;
+        for gateway in [leads, other] {
+            let (mut clerk, write) = (connect(&cluster, gateway).await, "UPDATE t SET v = 1 WHERE id = 3");
+            clerk.sql("SET lock_timeout = 50").await;
+            clerk.sql(write).await;
+            owner.sql("BEGIN; LOCK TABLE t IN SHARE MODE").await;
+            clerk.sql("BEGIN; SAVEPOINT s").await;
+            for sql in [write, "LOCK TABLE t IN ROW EXCLUSIVE MODE", "COPY t FROM STDIN"] {
+                let locked = clerk.run(sql).await.err().map(|error| error.state());
+                assert_eq!(locked, Some(SqlState::LOCK_NOT_AVAILABLE), "{sql}");
+                clerk.sql("ROLLBACK TO s").await;
+            }
+            clerk.sql("ROLLBACK").await;
+            owner.sql("COMMIT").await;
+        }
+    });
+}
+
 /// The table has a fourth column, a constraint and an index from this to the next one. Each row says how many columns there are.
 const TIGHTEN: &str = "ALTER TABLE t ADD COLUMN x int NOT NULL DEFAULT 7; UPDATE t SET width = 4, v = 0; \
     ALTER TABLE t ADD CONSTRAINT natural_v CHECK (v >= 0); CREATE INDEX by_v ON t (v)";
