@@ -449,9 +449,12 @@ impl Session {
     pub(super) async fn step(&mut self, running: &mut Running) -> Result<Option<Batch>> {
         let Running { compiled, operator, eval, memory, .. } = running;
         let executable = compiled.query.as_ref().expect("a query");
-        let batch = self.next_batch(executable, &mut **operator, eval, memory).await?;
-        self.check_unlocked()?;
-        Ok(batch)
+        let batch = self.next_batch(executable, &mut **operator, eval, memory).await;
+        // What it has failed for may be true of its plan alone.
+        if batch.is_ok() || !self.cancel.is_canceled() {
+            self.check_unlocked()?;
+        }
+        batch
     }
 
     /// The next batch of a plan that has been opened.

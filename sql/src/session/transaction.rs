@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::Timestamp;
 use cairn_txn::strength::Strengths;
 use cairn_txn::{CancelToken, Isolation, LockStrength, Savepoint, Txn, TxnError, TxnOptions};
 
@@ -41,8 +42,9 @@ pub struct Transaction {
     pub(super) statements: u64,
     /// Relations locked, and how.
     pub(super) locked: Vec<(Oid, LockStrength)>,
-    /// Its statement reads without having locked objects, by a plan from this version of the catalog.
-    unlocked: Option<u64>,
+    /// Its statement reads without having locked objects, by a plan from this version of the catalog; with the snapshot for
+    /// which that was found right.
+    unlocked: Option<(u64, Option<Timestamp>)>,
     /// Its snapshots are drawn under a watch.
     is_watched: bool,
     pub(super) changes: SchemaChanges,
@@ -527,18 +529,22 @@ impl Session {
             return false;
         }
         txn.txn.expect(watch);
-        (txn.unlocked, txn.is_watched) = (Some(version), true);
+        (txn.unlocked, txn.is_watched) = (Some((version, None)), true);
         true
     }
 
     /// After a statement's first read, which has drawn the snapshot, or after its failure: whether its plan was right for
-    /// that. A change that is older than the snapshot was under way before it was drawn.
+    /// that. A change that is older than the snapshot was under way before it was drawn. SERIALIZABLE moves it at each further crew
+    /// that it meets: then it is asked again.
     pub(super) fn check_unlocked(&mut self) -> Result<()> {
-        let Some(version) = self.txn.as_deref_mut().and_then(|txn| txn.unlocked.take()) else {
-            return Ok(());
-        };
-        if self.node.is_publishing() || self.node.catalog_version() != version {
+        let Some(txn) = self.txn.as_deref_mut() else { return Ok(()) };
+        let Some((version, right_at)) = txn.unlocked.take() else { return Ok(()) };
+        let snapshot = Some(txn.txn.drawn().unwrap_or(Timestamp::ZERO));
+        if right_at != snapshot && (self.node.is_publishing() || self.node.catalog_version() != version) {
             return Err(TxnError::Stale.into());
+        }
+        if txn.is_watched && txn.options.isolation == Isolation::Serializable {
+            txn.unlocked = Some((version, snapshot));
         }
         Ok(())
     }
@@ -628,7 +634,7 @@ impl Session {
         }
         txn.txn.lock_later(wanted.iter().map(|(id, strength)| (object_lock(*id), *strength)), watch);
         txn.locked.extend(wanted);
-        txn.unlocked = Some(version);
+        txn.unlocked = Some((version, None));
         true
     }
 

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::{Cluster, MOST_OFF_MICROS, NODES, id};
 use crate::nodes::{Client, config};
+use crate::sink::Texts;
 use crate::world::Seeded;
 
 const ROWS: u64 = 12;
@@ -108,6 +109,27 @@ fn a_table_that_a_failed_statement_has_not_got_is_locked_by_the_next_one() {
             }
             clerk.sql("ROLLBACK").await;
             owner.sql("COMMIT").await;
+        }
+    });
+}
+
+/// No leaseholder tells a node of its own changes.
+#[test]
+fn a_snapshot_moves_past_no_schema_change_of_its_own_node() {
+    let cluster = Cluster::new(3, config());
+    cluster.run(async {
+        let [.., other] = lead_apart(&cluster).await;
+        let node = SqlNode::open(cluster.db(other).expect("it runs")).await.expect("opens");
+        let (mut reader, mut owner) = (Client::new(&node, 2), Client::new(&node, 3));
+        owner.sql("CREATE TABLE u (id int PRIMARY KEY); INSERT INTO u VALUES (1)").await;
+        let mut answers = Texts::default();
+        reader.0.parse("", "SELECT 3 FROM u UNION ALL SELECT width FROM t", &[]).await.expect("parsed");
+        reader.0.bind("", "", &[], &[], &[]).await.expect("bound");
+        reader.0.execute("", 1, &mut answers).await.expect("the first row");
+        owner.sql(TIGHTEN).await;
+        match reader.0.execute("", 0, &mut answers).await {
+            Ok(_) => assert!(answers.rows.iter().all(|width| width == "3"), "{:?}", answers.rows),
+            Err(error) => assert_eq!(error.state(), SqlState::SERIALIZATION_FAILURE),
         }
     });
 }
