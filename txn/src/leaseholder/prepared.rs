@@ -497,6 +497,10 @@ impl Leaseholder {
         };
         if state.is_promised || matches!(prepared.what, What::Laid(_)) {
             drop(state);
+            if prepared.is_watched && committed.is_zero() {
+                // Its locks may go before the anchor has told.
+                self.watched.unsettle();
+            }
             let task = conclude(Arc::clone(self), Arc::clone(prepared), ended);
             self.store.env().runtime.spawn("end of a commit over crews", Box::pin(task));
             return;

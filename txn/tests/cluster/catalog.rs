@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_txn::LockStrength::{AccessShare, RowExclusive, SchemaChange, Share, ShareUpdateExclusive};
-use cairn_txn::{Db, DbConfig, Faults, Isolation, LockStrength, Txn, TxnError, TxnOptions, Watch};
+use cairn_txn::{Db, DbConfig, Faults, Isolation, LockStrength, Progress, Txn, TxnError, TxnOptions, Watch};
 
 use super::bytes;
 use super::cluster::{Cluster, MOST_OFF_MICROS, NODES};
@@ -238,6 +238,41 @@ fn a_circle_over_tables_at_two_leaseholders_is_broken() {
             assert!(took <= 200, "seed {seed}: after {took} ms");
         });
     }
+}
+
+#[test]
+fn a_schema_change_that_is_given_up_while_another_crew_decides_is_told_to_who_gets_its_locks() {
+    let cluster = Cluster::new(7, DbConfig { max_buffer_bytes: 1, ..config(Faults::default()) });
+    cluster.run(async {
+        let (_, dbs) = lead_apart(&cluster).await;
+        let planned = current(&dbs[2]).await;
+        let mut txn = begin(&dbs[0], 9);
+        txn.lock(TABLE.as_bytes(), SchemaChange).await.expect("free");
+        // What it writes out first is its anchor.
+        for key in ["m", "a"] {
+            txn.put(bytes(key), bytes("changed")).await.expect("put");
+        }
+        dbs[0].on_progress(Box::new(|step, _| {
+            Box::pin(async move {
+                if step == Progress::Decided {
+                    std::future::pending::<()>().await;
+                }
+            })
+        }));
+        let gives_up = async {
+            tokio::select! {
+                biased;
+                outcome = txn.commit() => panic!("it is never told: {outcome:?}"),
+                () = cluster.sleep_ms(200) => {}
+            }
+            drop(txn);
+        };
+        let mut writer = begin(&dbs[2], 1);
+        let ((), locked) = futures_util::join!(gives_up, lock_at(&mut writer, "b", TABLE, RowExclusive));
+        locked.expect("it has waited");
+        assert_ne!(writer.watch(), planned);
+        assert_eq!(writer.get(b"a").await.expect("readable"), Some(bytes("changed")));
+    });
 }
 
 #[test]
