@@ -735,13 +735,14 @@ impl Txn {
         since: SeqNum,
         reads: bool,
     ) -> Result<(), TxnError> {
-        if self.locks.are_enough(key, hash, strength) {
+        let is_apart = self.db.is_apart();
+        // Objects that were put off are waited for here, where circles are looked for.
+        if self.locks.are_enough(key, hash, strength) && !(is_apart && self.participant.has_put_off()) {
             return Ok(());
         }
         self.make_room_for_locks().await?;
         let at = if reads && self.participant.is_there() { Some(self.next_read().await?) } else { None };
         let key = Bytes::copy_from_slice(key);
-        let is_apart = self.db.is_apart();
         let Parts { participant, asking, locks, .. } = self.parts();
         let drawn = if is_apart {
             let lock = participant.lock(&asking, locks, (&key, hash), strength, at);

@@ -276,6 +276,31 @@ fn a_schema_change_that_is_given_up_while_another_crew_decides_is_told_to_who_ge
 }
 
 #[test]
+fn a_circle_over_tables_that_are_locked_with_rows_held_before_is_broken() {
+    let cluster = Cluster::new(8, config(Faults::default()));
+    cluster.run(async {
+        let (_, dbs) = lead_apart(&cluster).await;
+        let locks = async |session: u64, row: &str, own: &str, other: &str| {
+            let mut txn = begin(&dbs[0], session);
+            txn.lock(own.as_bytes(), Share).await.expect("free");
+            txn.get_for_update(row.as_bytes()).await.expect("free");
+            cluster.sleep_ms(50).await;
+            txn.lock_later([(bytes(other), RowExclusive)], dbs[0].ask_watch().await.expect("watch"));
+            let outcome = tokio::select! {
+                biased;
+                outcome = txn.get_for_update(row.as_bytes()) => outcome,
+                () = cluster.sleep_ms(1_000) => panic!("session {session} still waits"),
+            };
+            txn.rollback().await;
+            outcome
+        };
+        let (older, younger) = futures_util::join!(locks(1, "m", TABLE, OTHER), locks(2, "t", OTHER, TABLE));
+        older.expect("it waits for the other one");
+        assert!(matches!(younger, Err(TxnError::Deadlock { .. })), "{younger:?}");
+    });
+}
+
+#[test]
 fn a_schema_change_fails_where_a_crew_is_born_under_its_lock() {
     // The third node has no replicas, and never hears of crews.
     for (gateway, strength) in [(1, Some(SchemaChange)), (2, Some(SchemaChange)), (2, None)] {
