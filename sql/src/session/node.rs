@@ -362,11 +362,17 @@ impl SqlNode {
 
     async fn take_up(&self) -> Result<()> {
         let _turn = self.catching_up.lock().await;
-        let watch = self.db.ask_watch().await?;
-        if watch == self.watch() {
-            return Ok(());
+        loop {
+            // Where a commit is given up meanwhile, it has to be asked behind that.
+            let before = self.catalog_version();
+            let watch = self.db.ask_watch().await?;
+            if watch == self.watch() {
+                return Ok(());
+            }
+            if self.reload(watch, before).await? {
+                break;
+            }
         }
-        self.reload(watch).await?;
         // Something may have been dropped.
         self.wake_collector();
         Ok(())
@@ -428,33 +434,30 @@ impl SqlNode {
         *slot = Arc::new(catalog);
     }
 
-    /// Reads the catalog, which is at least as new as `watch` says.
-    async fn reload(&self, watch: Watch) -> Result<()> {
-        loop {
-            let before = self.catalog_version();
-            let (mut loaded, read_at) = load(&self.db).await?;
-            let mut slot = self.catalog.write();
-            if slot.version != before {
-                // A change was published that may not have been read.
-                continue;
-            }
-            let tables: Vec<_> = loaded.all().cloned().collect();
-            for table in tables {
-                let mut table = (*table).clone();
-                (table.changed_at, table.laid_out_at) = match slot.get(table.id) {
-                    Some(old) if old.version == table.version => (old.changed_at, old.laid_out_at),
-                    _ => (read_at, read_at),
-                };
-                loaded.put(Arc::new(table));
-            }
-            let unchanged = loaded.roles.are(&slot.roles);
-            loaded.roles.changed_at = if unchanged { slot.roles.changed_at } else { read_at };
-            loaded.version = before + 1;
-            self.version.store(loaded.version, Ordering::Release);
-            *slot = Arc::new(loaded);
-            *self.watch.lock() = watch;
-            return Ok(());
+    /// Reads the catalog, which is at least as new as `watch` says. False: the cached one is not of the version `before` any more,
+    /// by a change that may not have been read.
+    async fn reload(&self, watch: Watch, before: u64) -> Result<bool> {
+        let (mut loaded, read_at) = load(&self.db).await?;
+        let mut slot = self.catalog.write();
+        if slot.version != before {
+            return Ok(false);
         }
+        let tables: Vec<_> = loaded.all().cloned().collect();
+        for table in tables {
+            let mut table = (*table).clone();
+            (table.changed_at, table.laid_out_at) = match slot.get(table.id) {
+                Some(old) if old.version == table.version => (old.changed_at, old.laid_out_at),
+                _ => (read_at, read_at),
+            };
+            loaded.put(Arc::new(table));
+        }
+        let unchanged = loaded.roles.are(&slot.roles);
+        loaded.roles.changed_at = if unchanged { slot.roles.changed_at } else { read_at };
+        loaded.version = before + 1;
+        self.version.store(loaded.version, Ordering::Release);
+        *slot = Arc::new(loaded);
+        *self.watch.lock() = watch;
+        Ok(true)
     }
 
     /// The catalog as it was at `ts`.
