@@ -100,7 +100,7 @@ INSERT INTO x VALUES (51, 2);
 ALTER TABLE x DROP CONSTRAINT x_b_excl;
 INSERT INTO x VALUES (51, 2);
 DROP INDEX x_a_excl;
---! differs: only = and && are supported
+--! differs: another error
 CREATE TABLE z (a int, EXCLUDE (a WITH <>));
 CREATE TABLE z (a int EXCLUDE (a WITH =));
 -- Values that overlap.

@@ -192,3 +192,17 @@ SELECT 1 / 0;
 --! fetch
 p 1;
 ROLLBACK;
+-- MOVE passes over the rows of a portal.
+BEGIN;
+--! bind moved
+SELECT * FROM generate_series(1, 9);
+MOVE FORWARD 2 moved;
+--! fetch
+moved 2;
+MOVE 3 FROM moved;
+--! fetch
+moved 1;
+MOVE ALL moved;
+--! fetch
+moved 1;
+COMMIT;
