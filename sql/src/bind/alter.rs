@@ -11,6 +11,7 @@ use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::CastContext;
 use crate::parse::quote_identifier;
+use crate::types::domain::split;
 use crate::types::{Category, Type, modifier};
 
 /// A column that gets another type.
@@ -196,7 +197,7 @@ impl Binder<'_> {
 
     /// The collation of a column: the one that is said, or that of its domain.
     pub(super) fn collation_of(&self, said: Option<&str>, domain: Option<Oid>) -> Option<String> {
-        said.map(str::to_owned).or_else(|| self.domain(domain?)?.collation)
+        said.map(str::to_owned).or_else(|| self.domain(split(domain?).0)?.collation)
     }
 
     /// Fails where a collation is named for what is no text.

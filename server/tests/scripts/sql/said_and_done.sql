@@ -14,9 +14,9 @@ SELECT conrelid::regclass::text, obj_description(oid, 'pg_constraint') FROM pg_c
 -- Domains.
 CREATE DOMAIN code AS text COLLATE "C" CONSTRAINT one CHECK (VALUE <> '1') CONSTRAINT two CHECK (VALUE <> '2');
 CREATE DOMAIN number AS int COLLATE "C";
-CREATE TABLE coded (a code, b code COLLATE "POSIX");
+CREATE TABLE coded (a code, b code COLLATE "POSIX", c code[]);
 SELECT typcollation FROM pg_type WHERE typname = 'code';
-SELECT attname, attcollation FROM pg_attribute WHERE attrelid = 'coded'::regclass AND attname IN ('a', 'b') ORDER BY 1;
+SELECT attname, attcollation FROM pg_attribute WHERE attrelid = 'coded'::regclass AND attname IN ('a', 'b', 'c') ORDER BY 1;
 SELECT collation_name FROM information_schema.domains WHERE domain_name = 'code';
 COMMENT ON CONSTRAINT two ON DOMAIN code IS 'not two';
 SELECT conname, obj_description(oid, 'pg_constraint') FROM pg_constraint WHERE contypid = 'code'::regtype ORDER BY 1;
