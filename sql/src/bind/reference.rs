@@ -7,7 +7,9 @@ use super::coerce::NOWHERE;
 use crate::ast::{Delete, ObjectName};
 use crate::catalog::cache::RELATIONS_BY_OID;
 use crate::catalog::trigger::TriggerTiming;
-use crate::catalog::{ColumnDesc, ForeignKeyDesc, ReferentialAction, RowExpression, TableDesc, TriggerDesc};
+use crate::catalog::{
+    ColumnDesc, ForeignKeyDesc, ReferentialAction, RowExpression, RuleEvent, TableDesc, TriggerDesc,
+};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::CastContext;
@@ -215,6 +217,11 @@ impl Binder<'_> {
             // The rows of a partitioned table are those of its partitions.
             let is_looked_at = !table.is_partitioned() && table.enforces(key.id, is_replica);
             if is_looked_at && (changes.deletes || changes.touches(table, &key.referenced)) {
+                let deletes = changes.deletes && key.on_delete == ReferentialAction::Cascade;
+                if deletes && child.rules.iter().any(|rule| rule.event == RuleEvent::Delete) {
+                    let what = format!("ON DELETE CASCADE to \"{}\", which has rules for that,", child.name);
+                    return Err(SqlError::unsupported(what));
+                }
                 referrers.push(self.referrer(table, &child, &key)?);
             }
         }
@@ -343,7 +350,9 @@ impl Binder<'_> {
         };
         // Those of the statement are not of this one.
         let settings = PlanSettings { values: None, variables: None, ..self.settings.without_policies() };
-        let plan = Binder::new(self.catalog, &settings, &types).delete(&delete)?;
+        // It is the catalog that names the table: who changes the other one need not be able to.
+        let plan =
+            Binder::new(self.catalog, &settings, &types).stored(|binder| binder.plain_delete(&delete))?;
         let Op::Delete { input, .. } = plan.op else { unreachable!("it is a DELETE") };
         Ok(optimize(*input, &settings, 0))
     }
