@@ -697,12 +697,17 @@ impl Core {
             while self.step_ready(inner, false, &Truncations::default()).await? {}
         }
         self.start_snapshots(inner)?;
-        for range in self.touched.drain(..) {
-            let Some(replica) = self.replicas.get_mut(&range) else { continue };
-            replica.is_touched = false;
+        self.touched.retain(|range| {
+            let Some(replica) = self.replicas.get_mut(range) else { return false };
             if let Some(upto) = replica.takes_closed() {
-                inner.pasts.close(range, upto);
+                inner.pasts.close(*range, upto);
             }
+            // One that has had no timestamp for its lease stays for the next batch: only captains are looked at in each.
+            replica.is_touched = replica.wants_lease() && !replica.is_captain();
+            replica.is_touched
+        });
+        if !self.touched.is_empty() {
+            inner.cluster.stir();
         }
         // What no replica's step has sent.
         self.send(inner);

@@ -376,6 +376,24 @@ fn a_first_sync_that_outlasts_the_clocks_bound_is_repeated() {
     }
 }
 
+/// So may replay: the ranges beside the first one get their leases afterwards.
+#[test]
+fn a_store_that_is_split_opens_though_that_outlasts_the_clocks_bound() {
+    let machine = Machine::new(1);
+    let config = StoreConfig { hlc_lead_micros: 5_000, ..small() };
+    machine.env.block_on(async {
+        let store = machine.open_with(config.clone()).await.expect("opens");
+        store.split(&Bytes::from_static(b"m")).await.expect("it leads");
+        put(&store, "x", "1").await.expect("applied");
+    });
+    machine.env.crash();
+    machine.env.disk.set_sync_nanos(50_000_000, 60_000_000);
+    machine.env.block_on(async {
+        let store = machine.open_with(config).await.expect("opens");
+        assert_eq!(get(&store, "x").as_deref(), Some("1"));
+    });
+}
+
 #[test]
 fn reading_the_clock_costs_few_syncs_and_an_idle_store_none() {
     let machine = Machine::new(6);
