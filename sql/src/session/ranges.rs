@@ -9,7 +9,7 @@ use cairn_raft::{Boundary, RangeId};
 use cairn_txn::Db;
 
 use super::describe::text_column;
-use super::{ResultSink, Session};
+use super::{Format, ResultSink, Session};
 use crate::ast::{Execute, Ident, KeysOf, RelocateLease, SplitAt};
 use crate::catalog::TableDesc;
 use crate::catalog::policy::Hold;
@@ -181,6 +181,7 @@ impl Session {
         of: &KeysOf,
         sink: &mut dyn ResultSink,
         describe: bool,
+        formats: &[Format],
     ) -> Result<()> {
         let (table, position) = self.index_of(of)?;
         // Bounds are keys of rows.
@@ -237,7 +238,7 @@ impl Session {
                 Datum::Int8((bytes >> 20) as i64),
                 if range.start[..] > first[..] { Datum::text(reason(range.boundary())) } else { Datum::Null },
             ];
-            sink.row(&row, &columns, &[]);
+            sink.row(&row, &columns, formats);
         }
         Ok(())
     }

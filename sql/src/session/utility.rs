@@ -131,7 +131,7 @@ impl Session {
                 "SHOW".into()
             }
             Utility::ShowRanges(of) => {
-                self.show_ranges(of, sink, simple)?;
+                self.show_ranges(of, sink, simple, &work.formats)?;
                 "SHOW".into()
             }
             Utility::SplitAt(split) => self.split_at(split).await?,
