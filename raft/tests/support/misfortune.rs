@@ -264,7 +264,8 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
             while world.splits && world.now_ms() < end - 3_000 {
                 world.sleep(rng.between(5, 150)).await;
                 let Some(&node) = world.serving().first() else { continue };
-                let at = *rng.choose(&["a", "client 1", "client 2", "client 3", "client 31", "d", "k"]);
+                // None begins with a key: its older versions would lie behind that.
+                let at = *rng.choose(&["a", "client 1", "client 2", "client 3", "client 4", "d", "k"]);
                 let done = if world.apart && rng.one_in(3) {
                     match world.serving_key(at).first() {
                         Some(&node) => world.split_apart(node, &[at]).await,
