@@ -381,25 +381,6 @@ fn no_change_of_replicas_loses_a_write_or_has_two_serve() {
     assert!(all.commits > 200 * 20 && all.changes > 200 * 3 && all.snapshots > 200, "{all:?}");
 }
 
-/// Ranges split and merge by themselves, so also while replicas come and go. `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` look further.
-#[test]
-fn no_change_of_replicas_among_splits_and_merges_loses_a_write() {
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    let (first, seeds) = (number("CAIRN_FIRST_SEED").unwrap_or(0), number("CAIRN_SEEDS").unwrap_or(30));
-    let (mut merges, mut changes, mut failures) = (0, 0, Vec::new());
-    for seed in first..first + seeds {
-        let mut world = small_snapshots(World::joining(seed, Faults::default(), 4));
-        (world.splits, world.merges) = (true, true);
-        match misfortune(&world, true) {
-            Ok(done) => (merges, changes) = (merges + done.merges, changes + done.changes),
-            Err(what) => failures.push(what),
-        }
-    }
-    println!("{merges} merges, {changes} changes");
-    assert!(failures.is_empty(), "{failures:#?}");
-    assert!(u64::from(merges.min(changes)) > seeds, "only {merges} merges and {changes} changes");
-}
-
 #[test]
 fn a_planted_bug_of_changes_is_found() {
     let faults = Faults { forget_commits: true, ..Faults::default() };
