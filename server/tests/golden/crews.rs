@@ -19,7 +19,7 @@ use crate::script::Script;
 use crate::session::Protocol;
 use crate::{answers, compare, recorded};
 
-const USUAL: &str = "as_of,copy,foreign_key,index,notify,skip_locked";
+const USUAL: &str = "foreign_key,index,skip_locked";
 
 /// These show that there is one node, with one range.
 const OF_ONE_NODE: [&str; 2] = ["inspection", "ranges"];
