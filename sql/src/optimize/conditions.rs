@@ -420,7 +420,8 @@ impl KeyCondition {
 /// Whether at most one value of a column is equal to one of another type. Large integers are rounded when they are
 /// compared with floats.
 pub fn is_distinct(column: TypeKind, value: TypeKind) -> bool {
-    !matches!((column, value), (TypeKind::Int8, TypeKind::Float4 | TypeKind::Float8)) && !is_zoned(column, value)
+    !matches!((column, value), (TypeKind::Int8, TypeKind::Float4 | TypeKind::Float8))
+        && !is_zoned(column, value)
 }
 
 /// Whether local times are compared with moments: which are equal is found out by the filter.
