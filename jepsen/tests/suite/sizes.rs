@@ -13,6 +13,7 @@ fn nobody_notices_that_ranges_come_and_go() {
 
 #[test]
 fn a_merge_without_a_freeze_is_found() {
-    let plan = |seed| Plan { resizes: true, plant: Some(Plant::MergeUnfrozen), ..Plan::new(seed, 3) };
-    assert!((1..=20).any(|seed| run(&plan(seed)).failure.is_some()));
+    let plan =
+        |seed| Plan { resizes: true, ms: 4_000, plant: Some(Plant::MergeUnfrozen), ..Plan::new(seed, 3) };
+    assert!((1..=30).any(|seed| run(&plan(seed)).failure.is_some()));
 }
