@@ -193,6 +193,10 @@ impl Txn {
 
     async fn write_out(&mut self, rows: &[Row], condition: Condition) -> Result<(), TxnError> {
         self.check_writable()?;
+        if rows.is_empty() {
+            // What is buffered stays there.
+            return Ok(());
+        }
         assert!(rows.is_sorted_by(|a, b| a.0 < b.0), "ascending and distinct");
         for (key, value) in rows {
             check_size(key, value.as_ref().map_or(0, Bytes::len))?;
