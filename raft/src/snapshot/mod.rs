@@ -47,7 +47,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf, Engine, EngineSnapshot, WriteBatch};
 use cairn_kv::seam::{Channel, NodeId};
-use cairn_kv::{Result, local_keys, version};
+use cairn_kv::{Result, local_keys};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -102,11 +102,10 @@ fn spans(descriptor: &RangeDescriptor) -> Vec<Span> {
         let end = if end.is_empty() { BEYOND_ALL_KEYS } else { end };
         Span { cf, start: Bytes::copy_from_slice(start), end: Bytes::copy_from_slice(end) }
     };
-    let mut spans = vec![
-        span(Cf::Lock, start, &version::physical_end(end)),
-        span(Cf::Data, start, end),
-        span(Cf::History, start, &version::physical_end(end)),
-    ];
+    // No key is a proper prefix of a range's bound, so its locks and older versions lie on its own side. A bound that ends with
+    // zero is no key's successor here: to go beyond it would take from the neighbour.
+    let mut spans =
+        vec![span(Cf::Lock, start, end), span(Cf::Data, start, end), span(Cf::History, start, end)];
     let mut local: Vec<Span> =
         own_keys(descriptor).iter().map(|key| span(Cf::Local, key, &[&key[..], &[0]].concat())).collect();
     local.extend(local_keys::anchored_in(start, end).iter().map(|(start, end)| span(Cf::Local, start, end)));
@@ -381,6 +380,36 @@ pub(crate) async fn run(weak: Weak<Inner>) {
                     inner.fail(&format!("staging a snapshot: {error}"));
                     return;
                 }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_kv::mvcc::{self, Strength};
+    use cairn_kv::{Timestamp, version};
+
+    use super::*;
+
+    /// As where a table is split at 256.
+    #[test]
+    fn a_bound_that_ends_with_zero_takes_nothing_from_the_neighbour() {
+        let bound = Bytes::from_static(&[7, 1, 0]);
+        let left = RangeDescriptor { end: bound.clone(), ..RangeDescriptor::default() };
+        let right = RangeDescriptor { start: bound, ..RangeDescriptor::default() };
+        let has = |range: &RangeDescriptor, cf, stored: &[u8]| {
+            spans(range).iter().any(|span| span.cf == cf && version::in_span(stored, &span.start, &span.end))
+        };
+        for (key, is_left) in [([7, 0, 255], true), ([7, 1, 0], false), ([7, 1, 41], false)] {
+            let lock = mvcc::lock_key(&key, Strength::Intent, &[9; 16]).to_vec();
+            let older = version::history_key(&key, Timestamp(5)).to_vec();
+            for (cf, stored) in [(Cf::Lock, lock), (Cf::Data, key.to_vec()), (Cf::History, older)] {
+                assert_eq!(
+                    (has(&left, cf, &stored), has(&right, cf, &stored)),
+                    (is_left, !is_left),
+                    "{stored:?}"
+                );
             }
         }
     }
