@@ -204,8 +204,11 @@ pub(crate) struct Core {
     pub(crate) removals: Vec<RangeId>,
     /// Leaders' words that a snapshot is staged here.
     pub(crate) installs: Vec<(RangeId, Received)>,
-    /// In recovery: logs of ranges that were made by splits which are to be applied again.
+    /// In recovery: logs of ranges that were made by splits which are to be applied again. At any time: empty ones, with the votes
+    /// that were given in ranges which are not here yet ([`crate::absent`]).
     pub(crate) unborn: BTreeMap<RangeId, RangeLog>,
+    /// Replicas as they were before they gave keys up, in this life and since all keys were here.
+    pub(crate) given_up: Vec<Arc<RangeDescriptor>>,
     /// Ranges that wait for others, which they are to take in.
     pub(crate) to_merge: BTreeSet<RangeId>,
     /// Merges that were proposed here.
@@ -533,6 +536,7 @@ impl Core {
             removals: Vec::new(),
             installs: Vec::new(),
             unborn,
+            given_up: Vec::new(),
             to_merge: BTreeSet::new(),
             merges: Vec::new(),
             gone,
@@ -678,7 +682,7 @@ impl Core {
             while self.step_ready(inner, forced, &truncations).await? {
                 forced = false;
             }
-            if self.go_on_merging(inner)? || self.take_early(inner)? {
+            if self.go_on_merging(inner)? || self.take_early(inner).await? {
                 continue;
             }
             if std::mem::take(&mut self.is_captain_new) {
@@ -944,6 +948,9 @@ impl Core {
             let (index, term) = store.truncated();
             record.truncation(*range, index, term);
             record.last_entry(*range, store.last());
+        }
+        for (range, log) in &self.unborn {
+            record.hard_state(*range, log.hard_state());
         }
         record.hlc_bound(inner.hlc.bound());
         record

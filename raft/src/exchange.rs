@@ -97,11 +97,28 @@ impl Core {
 
     /// Looks again at messages that came for ranges which were not here: a split may have made them since. False if there
     /// were none.
-    pub(crate) fn take_early(&mut self, inner: &Inner) -> Result<bool> {
-        let early = std::mem::take(&mut self.early);
-        if early.is_empty() {
+    pub(crate) async fn take_early(&mut self, inner: &Inner) -> Result<bool> {
+        if self.early.is_empty() {
             return Ok(false);
         }
+        let votes = self.answer_early(inner)?;
+        if !votes.is_empty() {
+            let states: Vec<_> = votes.iter().map(|(_, vote)| (vote.range, self.vote_in(vote.range))).collect();
+            let record = self.new_record();
+            for (range, state) in &states {
+                record.hard_state(*range, state);
+            }
+            self.write(inner).await?;
+        }
+        for (to, vote) in votes {
+            self.outgoing.entry(to).or_default().push(vote);
+        }
+        Ok(true)
+    }
+
+    /// Takes or answers them, but for votes that bind: these are returned, with the stores that they go to.
+    fn answer_early(&mut self, inner: &Inner) -> Result<Vec<(NodeId, RangeMessage)>> {
+        let (early, mut votes) = (std::mem::take(&mut self.early), Vec::new());
         let (terms, now) = (inner.cluster.terms.read(), inner.now_for_liveness());
         inner.hlc.observe(now.hlc);
         for early in early {
@@ -117,16 +134,23 @@ impl Core {
                 && inner.ranges().find(start).is_some()
                 && !inner.config.faults.overlapping_snapshots;
             let Ok(message) = early.sent.message() else { continue };
-            if message.msg_type() == MessageType::MsgRequestPreVote {
+            if let Some(answer) = self.answer_candidate(inner, (&terms, now), (from, &early.sent), &message) {
+                let sent = RangeMessage::new(range, 0, &answer);
+                if message.msg_type() == MessageType::MsgRequestVote && !answer.reject {
+                    votes.push((from, sent));
+                } else {
+                    self.outgoing.entry(from).or_default().push(sent);
+                }
+            } else if message.msg_type() == MessageType::MsgRequestPreVote {
                 // The split may be one that gets committed only as the sender leads the range that is split. Where one range
                 // after the other was split it would else wait for its next attempt in each. A vote that binds is not asked
                 // for yet.
                 self.candidates.insert(range, early);
-            } else if !waits && let Some(answer) = answer_for_nobody(&message) {
+            } else if !waits && let Some(answer) = answer_for_nobody(&message, self.vote_in(range).term) {
                 self.outgoing.entry(from).or_default().push(RangeMessage::new(range, 0, &answer));
             }
         }
-        Ok(true)
+        Ok(votes)
     }
 
     /// A replica asks whether it is one, or is told that it is not.
@@ -208,8 +232,15 @@ impl Core {
                 let unhurried =
                     message.msg_type() == MessageType::MsgAppend && !replica.waits_for(message.to);
                 let start = replica.start_for(message.to);
+                let stands =
+                    matches!(message.msg_type(), MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
                 let message = RangeMessage::new(range, replica.follows_in(store), &message);
-                let message = RangeMessage { passed, unhurried, start, ..message };
+                let mut message = RangeMessage { passed, unhurried, start, ..message };
+                if stands && let Some(holder) = replica.last_holder() {
+                    let descriptor = replica.descriptor();
+                    let (start, generation) = (descriptor.start.clone(), descriptor.generation);
+                    message = RangeMessage { start, generation, holder, ..message };
+                }
                 self.outgoing.entry(store).or_default().push(message);
             }
         }
@@ -261,12 +292,12 @@ impl Core {
 }
 
 /// What a leader is answered for a replica that is not here, or not yet: that it has nothing, so that it gets a
-/// snapshot. Nothing is promised or kept for it before: it has no vote.
-fn answer_for_nobody(message: &eraftpb::Message) -> Option<eraftpb::Message> {
+/// snapshot. One of a term before that in which this store has `voted` ([`crate::absent`]) learns that it leads no longer.
+fn answer_for_nobody(message: &eraftpb::Message, voted: u64) -> Option<eraftpb::Message> {
     let answer = eraftpb::Message {
         to: message.from,
         from: message.to,
-        term: message.term,
+        term: message.term.max(voted),
         index: message.index,
         ..eraftpb::Message::default()
     };

@@ -17,6 +17,7 @@
 //! `flush` (beginning and end of what the log must keep), [`debug`] and
 //! [`stopped`] (looking at a dead store), [`log_reader`] (at the log of a live one, too).
 
+mod absent;
 mod closed;
 mod cluster;
 pub mod command;

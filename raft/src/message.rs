@@ -72,9 +72,15 @@ pub struct RangeMessage {
     /// From a leader: nobody waits for what comes of it ([`crate::quorum`]).
     #[prost(bool, tag = "9")]
     pub unhurried: bool,
-    /// To a replica that is not known to have anything yet: the range's first key.
+    /// To a replica that is not known to have anything yet, and from a candidate: the range's first key.
     #[prost(bytes = "bytes", tag = "10")]
     pub start: Bytes,
+    /// From a candidate, for a store that lacks the range: its generation; zero: nothing is said.
+    #[prost(uint64, tag = "13")]
+    pub generation: u64,
+    /// With `generation`: the store whose lease the candidate has applied last.
+    #[prost(uint64, tag = "14")]
+    pub holder: u64,
 }
 
 impl RaftFrame {

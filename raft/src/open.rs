@@ -269,9 +269,9 @@ async fn write_first_state(
     flush_engine(&*env.runtime, engine).await
 }
 
-/// Whether the engine knows the ranges that the log has.
+/// Whether the engine knows the ranges that the log has, but for those in which it has only voted ([`crate::absent`]).
 pub(crate) fn check_all_known(unborn: &BTreeMap<RangeId, RangeLog>) -> Result<(), StoreError> {
-    match unborn.first_key_value() {
+    match unborn.iter().find(|(_, log)| log.last() > 0 || log.hard_state().commit > 0) {
         Some((range, _)) => {
             Err(StoreError::Mismatch(format!("the log has range {range}, which the engine does not know")))
         }

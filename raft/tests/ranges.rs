@@ -198,6 +198,89 @@ fn a_store_that_missed_splits_gets_each_range() {
     }
 }
 
+/// A store has missed a split, and the leader dies before it has both parts: it votes in the one that it lacks. In some runs it
+/// crashes about then, and finds its votes in the log.
+#[test]
+fn a_store_votes_in_a_range_that_it_lacks() {
+    for seed in 0..24 {
+        let mut world = World::new(seed, Faults::default());
+        (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
+        world.run(async {
+            let leader = world.up().await;
+            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            world.sleep(200).await;
+            world.isolate(off);
+            assert!(world.split(leader, &["k", "t"]).await);
+            for round in 0..8 {
+                write_all(&world, leader, &round.to_string(), 1_000).await;
+            }
+            for node in [leader, third] {
+                world.store(node).expect("it runs").flush().await.expect("flushes");
+            }
+            world.crash(leader);
+            world.network.heal();
+            if seed % 4 != 0 {
+                let store = world.store(off).expect("it runs");
+                while store.ranges().find(b"k").is_some_and(|range| range.range == FIRST_RANGE) {
+                    world.sleep(1).await;
+                }
+                drop(store);
+                world.sleep(seed).await;
+                world.crash(off);
+                world.start(off).await;
+                world.start(leader).await;
+            }
+            let (next, _) = world.leader(3_000).await;
+            for key in KEYS {
+                assert_eq!(read(&*world.machines[next].engine, key).as_deref(), Some("7"), "seed {seed}");
+            }
+            write_all(&world, next, "last", 1_000).await;
+            if world.store(leader).is_none() {
+                world.start(leader).await;
+            }
+            assert_equal(&world).await;
+        });
+    }
+}
+
+/// A store whose replica was removed has forgotten what it acknowledged: it does not elect one that has missed all that.
+#[test]
+fn a_store_does_not_vote_in_a_range_that_it_had() {
+    for seed in 0..4 {
+        let mut world = World::new(seed, Faults::default());
+        (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
+        world.run(async {
+            let leader = world.up().await;
+            let (off, stale) = ((leader + 1) % 3, (leader + 2) % 3);
+            world.sleep(200).await;
+            world.isolate(off);
+            assert!(world.split(leader, &["f"]).await);
+            assert!(world.split(leader, &["k"]).await);
+            for round in 0..8 {
+                write_all(&world, leader, &round.to_string(), 1_000).await;
+            }
+            let store = world.store(leader).expect("it runs");
+            store.flush().await.expect("flushes");
+            world.network.heal();
+            while ranges(&world, off).len() < 3 {
+                world.sleep(1).await;
+            }
+            world.sleep(500).await;
+            world.isolate(stale);
+            let right = store.ranges().find(b"l").expect("it is here").range;
+            store.change_voters(right, &[world.ids[leader]]).await.expect("it leads");
+            store.remove_replica(right, world.ids[off]).await.expect("it leads");
+            world.sleep(500).await;
+            assert_eq!(ranges(&world, off).len(), 2, "seed {seed}");
+            world.crash(leader);
+            world.network.heal();
+            world.sleep(3_000).await;
+            let store = world.store(stale).expect("it runs");
+            assert!(store.progress(right).await.is_none(), "seed {seed}: it leads");
+        });
+    }
+}
+
 /// A store that has applied a split and not flushed it gets one of the parts by a snapshot, and crashes meanwhile: the split must
 /// not be applied again behind that.
 #[test]

@@ -30,7 +30,7 @@ use self::merge::Taken;
 pub(crate) use self::merge::{Ended, Merging, Next, next_merge};
 use self::shipments::Shipment;
 pub(crate) use self::split::Made;
-pub(crate) use self::voting::Turn;
+pub(crate) use self::voting::{TRANSFER, Turn};
 use self::voting::Voting;
 use crate::RangeId;
 use crate::closed::Closing;
@@ -514,6 +514,12 @@ impl Replica {
         let progress = self.raw.raft.prs().get(replica).filter(|_| self.leads());
         let has_nothing = progress.is_some_and(|progress| progress.matched == 0);
         if has_nothing { self.descriptor.start.clone() } else { bytes::Bytes::new() }
+    }
+
+    /// The store whose lease was applied last, be it in force or not.
+    pub(crate) fn last_holder(&self) -> Option<NodeId> {
+        let holder = self.state.lease_holder;
+        if holder == self.id { Some(self.store) } else { self.store_of(holder) }
     }
 
     fn replica_on(&self, store: NodeId) -> Option<u64> {

@@ -30,7 +30,7 @@ const TAKEOVER: Duration = Duration::from_millis(200);
 const ASK_AFTER: Duration = Duration::from_secs(5);
 
 /// What makes raft-rs take a vote for one in a transfer that the leader has started.
-const TRANSFER: &[u8] = b"CampaignTransfer";
+pub(crate) const TRANSFER: &[u8] = b"CampaignTransfer";
 
 /// When a replica stands for election that may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -51,6 +51,14 @@ impl Core {
                 return Ok(());
             }
             hard_state = replica.hard_state_behind(message.term, metadata.index);
+        } else {
+            let voted = self.vote_in(range);
+            if message.term < voted.term {
+                return Ok(());
+            }
+            if message.term == voted.term {
+                hard_state.vote = voted.vote;
+            }
         }
         let conf = metadata.get_conf_state();
         let mut members = conf.voters.iter().chain(&conf.learners).chain(&conf.voters_outgoing);
@@ -102,6 +110,7 @@ impl Core {
         for (taken_in, end) in removed {
             self.end_removal(inner, taken_in, end)?;
         }
+        self.unborn.remove(&range);
         let earlier = self.replicas.remove(&range);
         let before = self.markers.insert(range, marker);
         if let Some(Marker::Ingest { snapshot, .. }) = before.filter(|before| *before != marker) {
@@ -132,6 +141,9 @@ impl Core {
         if let Some(mut earlier) = earlier {
             replica.takes_over(&earlier);
             has_shrunk = earlier.descriptor().end != descriptor.end;
+            if has_shrunk {
+                self.gives_keys_up(earlier.descriptor());
+            }
             earlier.abandon("the replica went over to a snapshot");
         }
         // Before anybody reads what came: it lacks what its sender has collected.
@@ -150,6 +162,9 @@ impl Core {
         self.doubt_next(inner, &descriptor.end);
         if has_shrunk {
             clear_gaps(inner)?;
+        }
+        if inner.ranges().are_whole() {
+            self.given_up.clear();
         }
         inner.flush.done.lock().push((range, marker.number()));
         inner.flush_in_background();
@@ -189,6 +204,9 @@ impl Core {
             discard_one(&*inner.engine, range, snapshot)?;
         }
         let mut replica = self.replicas.remove(&range).expect("it is there");
+        // These would say of this range that it was never here.
+        self.given_up.retain(|before| !before.overlaps(replica.descriptor()));
+        self.gives_keys_up(replica.descriptor());
         self.leadership_changed(inner, range);
         inner.pasts.exchange(range);
         inner.engine.write(&clearing(replica.descriptor()))?;
