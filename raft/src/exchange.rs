@@ -103,7 +103,8 @@ impl Core {
         }
         let votes = self.answer_early(inner)?;
         if !votes.is_empty() {
-            let states: Vec<_> = votes.iter().map(|(_, vote)| (vote.range, self.vote_in(vote.range))).collect();
+            let states: Vec<_> =
+                votes.iter().map(|(_, vote)| (vote.range, self.vote_in(vote.range))).collect();
             let record = self.new_record();
             for (range, state) in &states {
                 record.hard_state(*range, state);
@@ -232,8 +233,10 @@ impl Core {
                 let unhurried =
                     message.msg_type() == MessageType::MsgAppend && !replica.waits_for(message.to);
                 let start = replica.start_for(message.to);
-                let stands =
-                    matches!(message.msg_type(), MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
+                let stands = matches!(
+                    message.msg_type(),
+                    MessageType::MsgRequestPreVote | MessageType::MsgRequestVote
+                );
                 let message = RangeMessage::new(range, replica.follows_in(store), &message);
                 let mut message = RangeMessage { passed, unhurried, start, ..message };
                 if stands && let Some(holder) = replica.last_holder() {

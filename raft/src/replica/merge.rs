@@ -379,11 +379,16 @@ impl Core {
     }
 
     /// A snapshot of a range is in place, which may have taken in the one behind it meanwhile, and been split there again: that one has to be
-    /// elected anew to be led here.
+    /// elected anew to be led here. It asks at once: while it follows somebody it would say nothing for seconds, and keep the other one out.
     pub(crate) fn doubt_next(&mut self, inner: &Inner, end: &[u8]) {
         let ranges = inner.ranges();
         let next = ranges.find(end).filter(|next| next.start == end && !next.is_captain());
         let Some(range) = next.map(|next| next.range) else { return };
+        if let Some(next) = self.replicas.get(&range) {
+            for store in next.peers() {
+                self.outgoing.entry(store).or_default().push(RangeMessage::ask(range, next.id()));
+            }
+        }
         if let Some(next) = self.touch(range).filter(|next| next.raw.raft.state != StateRole::Follower) {
             next.steps_down(&inner.cluster.terms.read());
             self.leadership_changed(inner, range);

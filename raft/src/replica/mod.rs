@@ -30,8 +30,8 @@ use self::merge::Taken;
 pub(crate) use self::merge::{Ended, Merging, Next, next_merge};
 use self::shipments::Shipment;
 pub(crate) use self::split::Made;
-pub(crate) use self::voting::{TRANSFER, Turn};
 use self::voting::Voting;
+pub(crate) use self::voting::{TRANSFER, Turn};
 use crate::RangeId;
 use crate::closed::Closing;
 use crate::command::{
