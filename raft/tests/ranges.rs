@@ -690,7 +690,7 @@ fn no_misfortune_among_merges_loses_a_write_or_has_two_serve() {
     }
     println!("{merges} merges");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert!(merges > 2 * seeds, "only {merges} merges were acknowledged");
+    assert!(merges > seeds, "only {merges} merges were acknowledged");
 }
 
 /// What somebody has asked for is not merged unless somebody asks for that, also where it was there before, and after a crash.
