@@ -198,6 +198,11 @@ pub fn encode_mark(lease_sequence: u64, lease_index: u64, mark: &Mark) -> Vec<u8
     payload
 }
 
+/// Whether a payload is a split's.
+pub fn is_split(payload: &[u8]) -> bool {
+    payload.get(1) == Some(&KIND_SPLIT)
+}
+
 /// Whether a payload is a merge's.
 pub fn is_merge(payload: &[u8]) -> bool {
     payload.get(1) == Some(&KIND_MERGE)

@@ -30,12 +30,13 @@ use cairn_kv::thresholds::Thresholds;
 use cairn_kv::{Result, Timestamp};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raft::eraftpb::{self, Entry, HardState};
+use raft::eraftpb::{self, Entry, EntryType, HardState};
 
 use crate::RangeId;
-use crate::command::{Boundary, RangeDescriptor};
+use crate::command::{Boundary, RangeDescriptor, is_split};
 use crate::entries::RangeLog;
 use crate::exchange::Early;
+use crate::flush::flush_engine;
 use crate::log::Log;
 use crate::membership::Change;
 use crate::message::{RaftFrame, RangeMessage};
@@ -812,8 +813,19 @@ impl Core {
             self.post(range, messages);
         }
         self.send(inner);
+        // Recovery goes back to a snapshot while that has a marker, and must not find what was split from it since.
+        let splits = |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_split(&entry.data);
+        let mut settled = Vec::new();
+        for (range, _, entries, _) in &ready {
+            if let Some(marker) = self.markers.get(range).filter(|_| entries.iter().any(splits)) {
+                flush_engine(&*inner.env.runtime, &inner.engine).await?;
+                self.record.marker_end(*range, marker.number());
+                settled.push((*range, marker.number()));
+            }
+        }
         let position = if must_write {
             let position = self.write(inner).await?;
+            settled.into_iter().try_for_each(|(range, number)| self.end_marker(inner, range, number))?;
             self.parents.clear();
             position
         } else {

@@ -317,6 +317,50 @@ fn a_split_is_flushed_before_a_snapshot_of_its_parts() {
     }
 }
 
+/// Recovery does a snapshot again whose marker has not ended, and so the splits behind it: the ranges that they made must not forget their logs.
+#[test]
+fn a_split_right_behind_a_snapshot_outlives_a_crash() {
+    for seed in 0..60 {
+        let mut world = World::new(seed, Faults::default());
+        world.config.log_bytes_for_followers = 1 << 10;
+        world.run(async {
+            let leader = world.up().await;
+            let off = (leader + 1) % 3;
+            world.isolate(off);
+            for number in 0..20 {
+                write_all(&world, leader, &number.to_string(), 1_000).await;
+            }
+            world.store(leader).expect("it runs").flush().await.expect("flushes");
+            world.network.heal();
+            let begun = world.now_ms();
+            while read(&*world.machines[off].engine, "a").is_none() {
+                assert!(world.now_ms() < begun + 5_000, "seed {seed}: no snapshot comes");
+                world.sleep(1).await;
+            }
+            // A marker that a crash has left stays until the next flush.
+            world.crash(off);
+            world.start(off).await;
+            world.sleep(1_000).await;
+            assert!(world.split(leader, &["k"]).await);
+            world.sleep(200).await;
+            // Only the leader and this store have what is acknowledged now, and the leader dies.
+            world.isolate((leader + 2) % 3);
+            write_all(&world, leader, "split", 1_000).await;
+            world.crash(leader);
+            let store = world.store(off).expect("it runs");
+            world.machines[off].env.crash_after_polls(seed % 12);
+            world.spawn(off, async move { drop(store.flush().await) });
+            world.sleep(50).await;
+            world.calm();
+            if world.store(off).is_none() {
+                world.start(off).await;
+            }
+            let next = world.server_of("z", 5_000).await;
+            assert_eq!(read(&*world.machines[next].engine, "z").as_deref(), Some("split"), "seed {seed}");
+        });
+    }
+}
+
 #[test]
 fn no_misfortune_among_splits_loses_a_write_or_has_two_serve() {
     let (mut commits, mut splits) = (0, 0);

@@ -22,6 +22,8 @@
 //! | the end of the marker is synced in the log | the replica is as the engine has it, the tables are left over |
 //! | the tables are discarded | nothing is left |
 //!
+//! A split comes into the range's log only together with the end of the marker: recovery would go back behind it, and make anew a range that has voted since.
+//!
 //! So raft-rs never sees a snapshot that it does not have already: its replica is made again, rather than changed.
 //!
 //! A replica of a range that has taken in others has their keys, too: what the store has of those is removed first
