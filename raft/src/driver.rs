@@ -814,7 +814,8 @@ impl Core {
         }
         self.send(inner);
         // Recovery goes back to a snapshot while that has a marker, and must not find what was split from it since.
-        let splits = |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_split(&entry.data);
+        let splits =
+            |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_split(&entry.data);
         let mut settled = Vec::new();
         for (range, _, entries, _) in &ready {
             if let Some(marker) = self.markers.get(range).filter(|_| entries.iter().any(splits)) {

@@ -1313,3 +1313,23 @@ fn a_transaction_starts_over_with_its_locks() {
         }
     });
 }
+
+/// As where a range of integers ends at 256.
+#[test]
+fn a_scan_that_ends_with_a_zero_byte_shows_nothing_behind_it() {
+    let world = World::new(1);
+    let db = world.open(DbConfig::default());
+    world.executor.run(async move {
+        set(&db, &[("k1\0", "behind")]).await;
+        let mut txn = begin(&db);
+        // The first one fills a chunk.
+        let rows =
+            vec![(bytes("k0z"), Bytes::from(vec![b'v'; 200 << 10])), (bytes("k1z"), bytes("far behind"))];
+        for row in rows {
+            txn.insert_new(vec![row]).await.expect("free");
+        }
+        txn.begin_statement().await.expect("it runs");
+        let shown = scan(&mut txn, "k0", "k1\0", false, 10).await;
+        assert!(shown.starts_with("k0z=") && !shown.contains("behind"));
+    });
+}

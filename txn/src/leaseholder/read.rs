@@ -443,7 +443,7 @@ impl Leaseholder {
         while let Some((stored, value)) = iter.entry() {
             let (key, strength, txn_id) = mvcc::parse_lock_key(stored)?;
             let is_much = intents.found.len() >= CHUNK_INTENTS || intents.bytes >= CHUNK_BYTES;
-            if !reverse && is_much && key > &start[..] {
+            if !reverse && is_much && key > &start[..] && in_span(key, start, end) {
                 upto = Some(Bytes::copy_from_slice(key));
                 break;
             }
