@@ -223,7 +223,7 @@ impl Session {
         self.effects.lock().uses_advisory = false;
         // What has been done must not be done once more.
         self.journal.give_up();
-        self.advisory.lock().await.settle().await;
+        Box::pin(self.advisory.lock().await.settle()).await;
     }
 
     /// The transaction has ended, or goes back to where it had `kept` locks of its own: the others go.
@@ -238,7 +238,7 @@ impl Session {
             self.effects.lock().uses_advisory = true;
             return;
         }
-        advisory.settle().await;
+        Box::pin(advisory.settle()).await;
         self.has_advisory = advisory.is_held();
     }
 }
