@@ -75,7 +75,8 @@ impl Inner {
                 }
             }
         }
-        None
+        let blocked = own_entry.blocked_before(own_position)?;
+        Some(Circle { owners: vec![owner, blocked], soft: vec![owner] })
     }
 
     /// Lets one of those pass that wait only because of their place in a queue, if `owner` waits in no circle then.
@@ -148,6 +149,22 @@ impl Inner {
 }
 
 impl Entry {
+    /// A request that the one at `position` waits for in the queue, and that waits for what this one's owner holds already.
+    fn blocked_before(&self, position: usize) -> Option<Owner> {
+        let request = &self.queue[position];
+        let own = self.holders.iter().find(|hold| self.is_object && hold.who.owner == request.who.owner)?;
+        let mut wanted = Strengths::of(request.strength);
+        for other in self.queue.range(..position).rev() {
+            if wanted.exclude(other.strength) {
+                if own.strengths.exclude(other.strength) {
+                    return Some(other.who.owner);
+                }
+                wanted = wanted.with(other.strength);
+            }
+        }
+        None
+    }
+
     /// Strengths of the requests that the one at `position` waits for in the queue, its own included, as far as holders may
     /// keep those out and not this one. Also whether the one at `own`, before it, is among them.
     fn wanted(&self, position: usize, own: Option<usize>) -> (Strengths, bool) {
