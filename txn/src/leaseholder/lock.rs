@@ -235,7 +235,7 @@ impl Leaseholder {
         }
         let locks = mvcc::locks(self.engine(), key, &end, LOCKS_OF_A_KEY)?;
         let mut others = locks.iter().filter(|lock| own.is_none_or(|own| own.identity.txn_id != lock.txn_id));
-        // One that is not known has finished between the two looks, or its keys are latched ([`super::ranges`]).
+        // One that is not known has finished between the two looks, or its keys are latched ([`super::prepared`]).
         match others.find_map(|lock| self.holders.find(&lock.txn_id)) {
             Some(holder) => Ok(Some(holder)),
             None => self.block_of_other(key, own),

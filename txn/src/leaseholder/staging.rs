@@ -1,4 +1,4 @@
-//! Parallel commit: the record goes out together with the intents, not behind them (R15; Taft et al., SIGMOD 2020, §3.2).
+//! Parallel commit: the record goes out together with the intents, not behind them (R15; Taft et al., SIGMOD 2020).
 //!
 //! Such a record is *staging*, and lists the keys that the transaction writes. **The transaction has committed when that record and an intent
 //! at each of these keys are replicated**, whether or not anybody knows it. Who has seen all of them arrive answers the client: after
