@@ -612,6 +612,8 @@ pub struct CreateIndex {
     pub options: StorageOptions,
     /// WHERE.
     pub filter: Option<Expr>,
+    /// It is made like another index, whose expressions it has as the catalog keeps them.
+    pub is_copy: bool,
 }
 
 /// Storage parameters: names and values.

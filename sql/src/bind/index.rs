@@ -91,6 +91,10 @@ impl Binder<'_> {
     }
 
     fn index_by(&mut self, method: IndexMethod, table: &TableDesc, new: &CreateIndex) -> Result<IndexDesc> {
+        // What a copy names was looked for when the first one was made.
+        if new.is_copy && !self.is_stored {
+            return self.stored(|binder| binder.index_by(method, table, new));
+        }
         if new.columns.len() + new.included.len() > MAX_PARTS {
             let message = format!("cannot use more than {MAX_PARTS} columns in an index");
             return Err(SqlError::new(SqlState(*b"54011"), message));
@@ -158,7 +162,10 @@ impl Binder<'_> {
                 let purpose = Purpose::Key;
                 let expression = self.new_row_expression(expr, &table.name, &table.columns, purpose)?;
                 check_immutable(&expression, table, purpose)?;
-                IndexKey::Expression(figure_name(expr).unwrap_or_else(|| "expr".into()), expression)
+                let name = figure_name(expr).unwrap_or_else(|| "expr".into());
+                // A copy names users' functions and types by their OIDs.
+                let named = name.parse().ok().filter(|_| self.is_stored).and_then(|oid| self.catalog.relation(oid));
+                IndexKey::Expression(named.map_or(name, |named| named.name.clone()), expression)
             }
         };
         self.index_part(table, key, item, method)

@@ -291,6 +291,7 @@ pub(super) fn copy_index(
         nulls_not_distinct: index.nulls_not_distinct,
         options,
         filter: index.predicate.as_ref().map(shown).transpose()?,
+        is_copy: true,
     };
     if is_exclusion {
         let conflicts = index.columns.iter().map(|part| part.conflict).collect();

@@ -31,7 +31,8 @@ impl Binder<'_> {
 
     /// A name has led to something in a schema, for which the plan takes the right where the name says it.
     pub(super) fn use_schema(&mut self, name: &ObjectName, schema: Oid) -> Result<()> {
-        if let Some(said) = name.schema.as_ref().and_then(|said| self.catalog.schema_oid(said)) {
+        let said = name.schema.as_ref().and_then(|said| self.catalog.schema_oid(said));
+        if let Some(said) = said.filter(|said| !self.settings.text.is_open_to_author(*said)) {
             let position = self.within.is_empty().then_some(name.position);
             self.needs.add_schema(self.on_behalf(), said, position);
         }
@@ -41,11 +42,10 @@ impl Binder<'_> {
     /// Fails where a name that has `said` a schema, or an OID, leads into one that the role may not use. That is asked at once:
     /// what is defined with the name has no plan, and keeps the OID.
     pub(super) fn check_schema(&self, said: Option<&str>, schema: Oid, position: usize) -> Result<()> {
-        let is_asked = said.is_some() && !self.is_stored && !self.is_body;
-        match self.settings.text.names.as_ref().filter(|_| is_asked) {
-            Some(names) => names.check_schema(schema).map_err(|error| at(error, position)),
-            None => Ok(()),
+        if said.is_none() || self.is_stored || self.is_body {
+            return Ok(());
         }
+        self.settings.text.check_schema_by_oid(schema).map_err(|error| at(error, position))
     }
 
     /// Something is done to columns of a target's table, or to its rows. The statement takes rights on what it names, and the

@@ -427,8 +427,7 @@ impl Binder<'_> {
         let expr = value_of(&parsed.statement)?;
         let variables =
             Arc::new(code.variables(0, |slot| (code.slots[slot].ty, code.slots[slot].fields.clone())));
-        let settings =
-            PlanSettings { variables: Some(variables.clone()), values: None, ..self.settings.clone() };
+        let settings = PlanSettings { values: None, ..self.settings.clone() }.inside(Some(variables.clone()));
         let mut binder = Binder::new(self.catalog, &settings, &variables.types);
         binder.is_inlined = true;
         let to = (called.result, routine.result.domain);

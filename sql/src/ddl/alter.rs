@@ -78,6 +78,7 @@ fn changes_rows(action: &AlterAction) -> bool {
 impl Ddl<'_> {
     /// ALTER TABLE, and ALTER INDEX.
     pub async fn alter_table(&mut self, alter: &AlterTable) -> Result<()> {
+        self.may_look_in(alter.name.schema.as_deref())?;
         let found = self.find(&alter.name);
         let is_index = alter.word == AlterWord::Index;
         if found.is_none() && (is_index || self.find_index(&alter.name).is_some()) {
@@ -321,6 +322,7 @@ impl Ddl<'_> {
 
     /// Finds an index and locks its table; returns both ids.
     pub(super) async fn lock_index(&mut self, name: &ObjectName) -> Result<Option<(Oid, Oid)>> {
+        self.may_look_in(name.schema.as_deref())?;
         while let Some((found, position)) = self.find_index(name) {
             let id = found.indexes[position].id;
             self.must_own_index(&found, &name.name)?;

@@ -157,6 +157,7 @@ impl Ddl<'_> {
         kind: RelationKind,
         if_exists: bool,
     ) -> Result<Option<Arc<TableDesc>>> {
+        self.may_look_in(name.schema.as_deref())?;
         let word = kind.word();
         if let Some(found) = self.find(name) {
             if found.kind == kind {

@@ -77,6 +77,7 @@ impl Ddl<'_> {
             }
             let catalog = self.catalog();
             let schema = catalog.schema_named(&name.name).ok_or_else(|| no_schema(&name.name))?;
+            self.may(schema, Rights::USAGE)?;
             if kind == ObjectKind::Routine {
                 let is_procedure = |object: &TableDesc| object.word() == "procedure";
                 let is_meant = |object: &&Arc<TableDesc>| {
@@ -341,6 +342,7 @@ impl Ddl<'_> {
 
     /// An object that a statement names.
     fn object(&self, kind: ObjectKind, name: &ObjectName) -> Result<Arc<TableDesc>> {
+        self.may_look_in(name.schema.as_deref())?;
         let catalog = self.catalog();
         match kind {
             ObjectKind::Table | ObjectKind::View | ObjectKind::MaterializedView | ObjectKind::Sequence => {
@@ -383,6 +385,7 @@ impl Ddl<'_> {
     fn commented(&self, on: &Commented) -> Result<ObjectRef> {
         match on {
             Commented::Object(ObjectKind::Index, name) => {
+                self.may_look_in(name.schema.as_deref())?;
                 let (table, position) = self.find_index(name).ok_or_else(|| match self.find(name) {
                     Some(other) => not_a("index", &other.name),
                     None => self.undefined(name),
@@ -404,7 +407,7 @@ impl Ddl<'_> {
                 Ok(ObjectRef::whole(object.id))
             }
             Commented::Column(table, Ident { name, .. }) => {
-                let table = self.find(table).ok_or_else(|| self.undefined(table))?;
+                let table = self.object(ObjectKind::Table, table)?;
                 let position = super::column::column_position(&table, name)?;
                 Ok(ObjectRef { object: table.id, part: Part::Column(table.columns[position].attnum) })
             }

@@ -267,6 +267,7 @@ impl Ddl<'_> {
     pub async fn drop_indexes(&mut self, drop: &Drop) -> Result<()> {
         let mut roots = Vec::new();
         for name in &drop.names {
+            self.may_look_in(name.schema.as_deref())?;
             let Some((table, position)) = self.find_index(name) else {
                 if self.find(name).is_some() {
                     return Err(not_a("index", &name.name));

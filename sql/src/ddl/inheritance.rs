@@ -81,6 +81,7 @@ impl Ddl<'_> {
 
     /// ALTER TABLE … INHERIT.
     pub(super) async fn inherit(&mut self, child: &Arc<TableDesc>, name: &ObjectName) -> Result<()> {
+        self.may_look_in(name.schema.as_deref())?;
         let found = self.find(name).ok_or_else(|| self.undefined(name))?;
         let parent = self.lock(found.id).await?.ok_or_else(|| self.undefined(name))?;
         self.must_own(&parent)?;
@@ -128,6 +129,7 @@ impl Ddl<'_> {
         if child.is_partition() {
             return Err(wrong_type("cannot change inheritance of a partition"));
         }
+        self.may_look_in(name.schema.as_deref())?;
         let parent = self.find(name).ok_or_else(|| self.undefined(name))?;
         if !child.parents.contains(&parent.id) {
             let message =

@@ -425,6 +425,12 @@ impl Ddl<'_> {
         Ok(schema)
     }
 
+    /// Fails where a name says a schema in which the current role may not look, whoever owns what is there.
+    fn may_look_in(&self, said: Option<&str>) -> Result<()> {
+        let schema = said.and_then(|said| self.catalog().schema_named(said));
+        schema.map_or(Ok(()), |schema| self.may(schema, Rights::USAGE))
+    }
+
     /// Finds a relation by name.
     fn find(&self, name: &ObjectName) -> Option<Arc<TableDesc>> {
         let catalog = self.catalog();
@@ -513,6 +519,7 @@ impl Ddl<'_> {
         if_exists: bool,
         is_table: fn(&TableDesc) -> bool,
     ) -> Result<Option<Arc<TableDesc>>> {
+        self.may_look_in(name.schema.as_deref())?;
         if if_exists && self.find(name).is_none() {
             self.notice(SqlState::SUCCESS, format!("relation \"{name}\" does not exist, skipping"));
             return Ok(None);

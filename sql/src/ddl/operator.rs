@@ -97,6 +97,7 @@ impl Ddl<'_> {
     pub(super) fn named_operator(&self, signature: &OperatorSignature, verb: &str) -> Result<Arc<TableDesc>> {
         let operands = self.bind(|binder| binder.operands(signature))?;
         let OperatorName { schema, symbol } = &signature.name;
+        self.may_look_in(signature.name.schema.as_deref())?;
         match self.find_operator(&signature.name, &operands) {
             Some(Found::Defined(found)) => Ok(found),
             Some(Found::BuiltIn) if verb == "drop" => {
@@ -160,6 +161,7 @@ impl Ddl<'_> {
     pub async fn drop_operators(&mut self, drop: &DropOperator) -> Result<()> {
         let mut roots = Vec::new();
         for signature in &drop.operators {
+            self.may_look_in(signature.name.schema.as_deref())?;
             let found = match self.named_operator(signature, "drop") {
                 Err(error) if drop.if_exists && error.state() != SqlState::DEPENDENT_OBJECTS => {
                     let symbol = &signature.name.symbol;

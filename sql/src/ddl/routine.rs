@@ -351,6 +351,7 @@ impl Ddl<'_> {
     ) -> Result<Option<Arc<TableDesc>>> {
         let catalog = self.catalog();
         let name = &routine.name;
+        self.may_look_in(name.schema.as_deref())?;
         let of_kind = |desc: &TableDesc| match kind {
             RoutineKind::Routine => true,
             // Aggregates are functions.

@@ -76,6 +76,7 @@ impl Ddl<'_> {
 
     /// ALTER SEQUENCE.
     pub async fn alter_sequence(&mut self, alter: &AlterSequence) -> Result<()> {
+        self.may_look_in(alter.name.schema.as_deref())?;
         let Some(found) = self.find(&alter.name) else {
             if !alter.if_exists {
                 return Err(self.undefined(&alter.name));

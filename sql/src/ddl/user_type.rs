@@ -240,6 +240,7 @@ impl Ddl<'_> {
 
     /// Finds a user's type; fails as PostgreSQL does when there is none.
     pub(super) fn find_type(&self, name: &ObjectName) -> Result<Arc<TableDesc>> {
+        self.may_look_in(name.schema.as_deref())?;
         let catalog = self.catalog();
         if let Some(found) = self.in_path(name, |schema| catalog.find_type(schema, &name.name).cloned()) {
             return Ok(found);

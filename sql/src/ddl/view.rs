@@ -79,6 +79,7 @@ impl Ddl<'_> {
     ///
     /// Readers see the old ones until it commits, with CONCURRENTLY or without, unless they are in a transaction that began before.
     pub async fn refresh_view(&mut self, refresh: &RefreshView) -> Result<Option<Arc<TableDesc>>> {
+        self.may_look_in(refresh.name.schema.as_deref())?;
         let Some(found) = self.find(&refresh.name) else {
             return Err(self.undefined(&refresh.name));
         };

@@ -170,6 +170,7 @@ impl Parser<'_> {
             nulls_not_distinct: false,
             options,
             filter,
+            is_copy: false,
         };
         let (deferrable, deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
         Ok(Constraint::Exclusion(Box::new(ExclusionConstraint { index, conflicts, deferrable, deferred })))

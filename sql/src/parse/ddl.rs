@@ -464,6 +464,7 @@ impl Parser<'_> {
             nulls_not_distinct,
             options,
             filter,
+            is_copy: false,
         })))
     }
 

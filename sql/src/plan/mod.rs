@@ -92,6 +92,15 @@ pub enum RowSecurity {
 }
 
 impl PlanSettings {
+    /// For a statement of a routine, which has these variables around it.
+    pub fn inside(mut self, variables: Option<Arc<Variables>>) -> PlanSettings {
+        let author = variables.as_ref().and_then(|variables| variables.author);
+        if self.text.author != author {
+            Arc::make_mut(&mut self.text).author = author;
+        }
+        PlanSettings { variables, ..self }
+    }
+
     /// For what is not about to run, or sees all rows.
     pub fn without_policies(&self) -> PlanSettings {
         PlanSettings { row_security: RowSecurity::Ignored, ..self.clone() }

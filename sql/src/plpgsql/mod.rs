@@ -54,6 +54,8 @@ pub struct Code {
     pub columns_first: bool,
     /// Slot of FOUND.
     pub found: usize,
+    /// See [`crate::types::TextContext::author`].
+    pub author: Option<Oid>,
 }
 
 /// A variable.
@@ -432,7 +434,8 @@ impl Code {
             }
         }
         let types = (0..self.slots.len()).map(|slot| Some(shape(slot).0)).collect();
-        Variables { all, types, tables: Vec::new(), columns_first: self.columns_first, from_zero: None }
+        let (columns_first, author) = (self.columns_first, self.author);
+        Variables { all, types, tables: Vec::new(), columns_first, from_zero: None, author }
     }
 
     /// Values of the slots at the beginning.
@@ -518,7 +521,10 @@ pub fn compile_called(binder: &Binder<'_>, called: &Called, others: Vec<Slot>) -
     };
     let source = routine.sql_body.as_ref().unwrap_or(&routine.source);
     match routine.language {
-        Language::Sql => sql::compile(source, &around),
+        Language::Sql => {
+            let author = routine.sql_body.is_some().then_some(called.desc.owner);
+            Ok(Code { author, ..sql::compile(source, &around)? })
+        }
         Language::PlPgSql => compile(source, &around),
     }
 }

@@ -350,10 +350,10 @@ impl Source {
 }
 
 impl ObjectNames for Source {
-    fn check_schema(&self, oid: u32) -> Result<()> {
+    fn check_schema(&self, oid: u32, role: Option<u32>) -> Result<()> {
         let mut needs = Needs::default();
         needs.add(0, oid, Rights::USAGE);
-        needs.check(&self.of_rights(), self.0.acting.current.id)
+        needs.check(&self.of_rights(), role.unwrap_or(self.0.acting.current.id))
     }
 
     fn may_see(&self, table: u32, attnum: i16) -> bool {

@@ -83,9 +83,9 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         None
     }
-    /// Fails where the role may not look for names in a schema.
-    fn check_schema(&self, oid: u32) -> Result<()> {
-        let _ = oid;
+    /// Fails where a role, or else the current one, may not look for names in a schema.
+    fn check_schema(&self, oid: u32, role: Option<u32>) -> Result<()> {
+        let _ = (oid, role);
         Ok(())
     }
     /// Whether the role may read a column in all rows of a table.
@@ -153,6 +153,9 @@ pub struct TextContext {
     pub names: Option<Arc<dyn ObjectNames>>,
     /// Labels of enum types go by their places ([`crate::plan::readable`]).
     pub is_stored: bool,
+    /// In a body that is SQL itself, and no string: the routine's owner. PostgreSQL looks for its names when it is defined, so
+    /// who calls it needs no right on their schemas. Here they are looked for anew, as far as the owner could.
+    pub author: Option<u32>,
 }
 
 impl Default for TextContext {
@@ -167,6 +170,7 @@ impl Default for TextContext {
             transaction_time: 0,
             names: None,
             is_stored: false,
+            author: None,
         }
     }
 }
@@ -192,7 +196,19 @@ impl TextContext {
         let Some((said, names)) = said.zip(self.names.as_ref()).filter(|_| !self.is_stored) else {
             return Ok(());
         };
-        names.schema_oid(said).map_or(Ok(()), |schema| names.check_schema(schema))
+        names.schema_oid(said).map_or(Ok(()), |schema| self.check_schema_by_oid(schema))
+    }
+
+    /// The same of a schema that has been found.
+    pub fn check_schema_by_oid(&self, schema: u32) -> Result<()> {
+        let names = self.names.as_ref().filter(|_| !self.is_open_to_author(schema));
+        names.map_or(Ok(()), |names| names.check_schema(schema, None))
+    }
+
+    /// Whether the text has an author who may look for names in a schema.
+    pub fn is_open_to_author(&self, schema: u32) -> bool {
+        let names = self.names.as_ref().filter(|_| self.author.is_some());
+        names.is_some_and(|names| names.check_schema(schema, self.author).is_ok())
     }
 
     /// Whether errors may tell what a column of a table holds.

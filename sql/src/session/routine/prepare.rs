@@ -17,7 +17,7 @@ use crate::expr::{Called, Program, Scalar};
 use crate::func::Volatility;
 use crate::parse::{self, BodyExpression};
 use crate::plan::variables::{Variable, Variables};
-use crate::plan::{self, PlanSettings, with_stack};
+use crate::plan::{self, with_stack};
 use crate::plpgsql::sql::value_of;
 use crate::plpgsql::{Fragment, Slot, compile_called, compile_inline, trigger_variables};
 use crate::session::Session;
@@ -219,7 +219,7 @@ impl Session {
             }
         }
         let (view, environment) = (self.catalog_view(), self.derived().environment.clone());
-        let settings = PlanSettings { variables: Some(variables.clone()), ..self.plan_settings() };
+        let settings = self.plan_settings().inside(Some(variables.clone()));
         let mut statement = if fragment.is_statement {
             let parsed = parse::parse_one(&fragment.text)?;
             parsed
@@ -284,7 +284,7 @@ impl Session {
     ) -> Result<Arc<Compiled>> {
         let types = variables.as_ref().map_or(given, |variables| &variables.types[..]);
         let view = self.catalog_view();
-        let settings = PlanSettings { variables: variables.clone(), ..self.plan_settings() };
+        let settings = self.plan_settings().inside(variables.clone());
         with_stack(|| {
             let planned = plan::plan(statement, &view, types, &settings)?;
             Ok(Arc::new(Compiled::new(planned, view.catalog.version)?))
