@@ -504,20 +504,23 @@ impl Binder<'_> {
             let known = self.find_operator(None, "=", &[ty.kind, ty.kind], position).ok()?;
             (known.args[0] == known.args[1]).then_some((ty, known))
         });
-        if let Some((_, equals)) = equals {
+        if let Some((common, equals)) = equals {
+            // The items become reals, but not the left side: other numbers are compared with those in double precision.
+            let is_finer = common.kind == TypeKind::Float4
+                && !matches!(value.ty().kind, TypeKind::Float4 | TypeKind::Unknown);
+            let equals = equality(TypeKind::Float8).filter(|_| is_finer).unwrap_or(equals);
             let to = if equals.args[0].is_polymorphic() {
-                common.expect("it was found")
+                common
             } else {
                 Type::new(equals.args[0])
             };
             let left_value = self.coerce(value, to, CastContext::Implicit, left.position)?;
             // What a text is read as is not always what is compared: names of tables are, as OIDs.
-            let read_as =
-                common.map(|ty| Type::new(ty.kind)).filter(|ty| ty.kind.category() != Category::String);
+            let read_as = Some(Type::new(common.kind)).filter(|ty| ty.kind.category() != Category::String);
             let mut item_of = |item: Scalar, at: usize| {
-                let item = match (item.ty().kind, read_as) {
-                    (TypeKind::Unknown, Some(ty)) => self.coerce(item, ty, CastContext::Implicit, at)?,
-                    _ => item,
+                let item = match read_as.filter(|_| is_finer || item.ty().kind == TypeKind::Unknown) {
+                    Some(ty) => self.coerce(item, ty, CastContext::Implicit, at)?,
+                    None => item,
                 };
                 self.coerce(item, to, CastContext::Implicit, at)
             };

@@ -52,3 +52,12 @@ PREPARE p (int8) AS SELECT id FROM t WHERE id = $1;
 EXECUTE p (7);
 EXECUTE p (4294967303);
 EXECUTE p (NULL);
+
+-- In a list with reals the items are rounded, and what is looked for is not.
+CREATE TABLE large (b int8 PRIMARY KEY, n numeric, r real);
+INSERT INTO large VALUES (3, 0.1, 0.1), (16777216, 16777216, 16777216), (16777217, 16777217, 3);
+SELECT b FROM large WHERE b IN (3::real, 16777217::real) ORDER BY b;
+SELECT b FROM large WHERE b NOT IN (3::real, 16777217) ORDER BY b;
+SELECT b FROM large WHERE b = ANY (ARRAY[3::real, 16777217]) ORDER BY b;
+SELECT b FROM large WHERE n IN (0.1::real, '16777217') ORDER BY b;
+SELECT b FROM large WHERE r IN (0.1, 16777217) ORDER BY b;
