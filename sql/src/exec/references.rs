@@ -27,7 +27,7 @@ use super::scan::read_row;
 use super::triggers::{Changed, Waiting};
 use super::writer::{TableWriter, WriteState};
 use super::{Context, Meters, Operator, PlanRef, compile};
-use crate::catalog::{ForeignKeyDesc, LateKey, Oid, ReferentialAction, TableDesc};
+use crate::catalog::{ForeignKeyDesc, LateKey, Oid, ReferentialAction, RuleEvent, TableDesc};
 use crate::expr::{EvalContext, Program};
 use crate::plan::family::Family;
 use crate::plan::physical::{Assignment, Node, Op};
@@ -709,6 +709,7 @@ impl Links {
                     let Some(Linked { writer, .. }) = child.filter(|_| !gone.restricts()) else {
                         return Err(self.still_referenced(gone, &cx.eval.text));
                     };
+                    gone.check_rules()?;
                     let mut state = WriteState::new(false);
                     change(cx, writer, gone, &row, &mut state).await?;
                     events.append(&mut state.events, cx)?;
@@ -820,6 +821,17 @@ impl Gone<'_> {
 
     fn restricts(&self) -> bool {
         self.action() == ReferentialAction::Restrict
+    }
+
+    /// Fails where a row that refers to it would be updated past the rules of its table.
+    fn check_rules(&self) -> Result<()> {
+        let child = &self.referrer.child;
+        let updates = self.new.is_some() || self.action() != ReferentialAction::Cascade;
+        if updates && child.rules.iter().any(|rule| rule.event == RuleEvent::Update) {
+            let what = format!("a foreign key's update of \"{}\", which has rules for that,", child.name);
+            return Err(SqlError::unsupported(what));
+        }
+        Ok(())
     }
 }
 
