@@ -139,6 +139,7 @@ impl Opening {
         }
         replication::until_keys_are_known(&place, db.store()).await;
         place.clients.belongs_to(me.node);
+        let _ = sql.max_connections.set(place.clients.limit());
         if let Some(keyring) = place.links.0.clone() {
             sql.on_reload(Box::new(move || keyring.reload()));
         }

@@ -424,6 +424,15 @@ async fn acknowledged_rows_survive_kill_9() {
 }
 
 #[test]
+fn a_node_shows_how_many_connections_it_takes() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &["--max-connections", "37"]);
+    let shown = psql(&node, &["RESET ALL", "SHOW max_connections"]);
+    assert!(shown.contains(" 37\n"), "{shown}");
+    node.stop();
+}
+
+#[test]
 fn psql_describes() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);

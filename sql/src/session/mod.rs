@@ -308,6 +308,9 @@ impl Session {
         if node.stopped().is_some() {
             settings.fix("in_hot_standby", "on");
         }
+        if let Some(most) = node.max_connections.get() {
+            settings.fix("max_connections", &most.to_string());
+        }
         let catalog = node.catalog();
         begin_with(&mut settings, &login, &database, &catalog.roles);
         for (name, value) in &client.settings {

@@ -118,6 +118,8 @@ pub struct SqlNode {
     secret: Bytes,
     /// Reads the configuration again.
     reload: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    /// How many clients the node serves at once, where somebody counts them.
+    pub max_connections: OnceLock<usize>,
 }
 
 /// A session in the registry.
@@ -228,6 +230,7 @@ impl SqlNode {
             stopped,
             secret,
             reload: OnceLock::new(),
+            max_connections: OnceLock::new(),
             db,
         });
         let collector = Arc::downgrade(&node);

@@ -196,7 +196,7 @@ static OWN: &[Definition] = &[
         Kind::Int(1024, 2147483647, Unit::Kilobytes),
         "Memory for sorting the entries of an index that is built.",
     ),
-    setting("max_connections", "100", Kind::Fixed, "Most connections."),
+    setting("max_connections", "1000", Kind::Fixed, "Most connections to this node."),
     setting("max_identifier_length", "63", Kind::Fixed, "Longest name."),
     setting("max_index_keys", "32", Kind::Fixed, "Most columns of an index."),
     setting(
