@@ -545,5 +545,5 @@ fn own_order(
             }
         }
     }
-    Ok(order)
+    Ok(order.into_iter().map(super::select::as_sorted).collect())
 }

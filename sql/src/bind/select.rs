@@ -1,6 +1,7 @@
 //! Queries.
 
 use super::aggregate::{Grouping, grouping_sets};
+use super::coerce::NOWHERE;
 use super::scope::{AGGREGATED, APPLIED, Applied, AppliedBy, Clause, Level, Scope, relation_of};
 use super::with::{Defined, share};
 use super::{Binder, locking, window};
@@ -11,7 +12,7 @@ use crate::ast::{
 use crate::catalog::privilege::Rights;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::CastContext;
+use crate::func::{CastContext, SEARCH_ORDER};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{JoinKind, SortKey};
@@ -418,8 +419,7 @@ impl Binder<'_> {
             keys.push(self.sort_key(expr, item)?);
         }
         let ties = keys.iter().map(|key| key.expr.clone()).collect();
-        let schema = plan.schema.clone();
-        let plan = Plan { op: Op::Sort { input: Box::new(plan), keys }, schema };
+        let plan = sorted(plan, keys);
         if query.with_ties { self.first_rows(plan, query, ties) } else { Ok(plan) }
     }
 
@@ -688,8 +688,7 @@ impl Binder<'_> {
             self.sort_for_distinct(&mut sort, &on)?;
         }
         if !sort.is_empty() && !distinct {
-            let schema = plan.schema.clone();
-            plan = Plan { op: Op::Sort { input: Box::new(plan), keys: sort.clone() }, schema };
+            plan = sorted(plan, sort.clone());
         }
         if !on.is_empty() {
             let schema = plan.schema.clone();
@@ -740,11 +739,10 @@ impl Binder<'_> {
         plan = project_items(plan, items);
         if distinct {
             let schema = plan.schema.clone();
-            plan =
-                Plan { op: Op::Distinct { input: Box::new(plan), on: Vec::new() }, schema: schema.clone() };
+            plan = Plan { op: Op::Distinct { input: Box::new(plan), on: Vec::new() }, schema };
             if !sort.is_empty() {
                 let same = sort.iter().map(|key| key.expr.clone()).collect();
-                plan = Plan { op: Op::Sort { input: Box::new(plan), keys: sort }, schema };
+                plan = sorted(plan, sort);
                 if let Some(query) = ties {
                     plan = self.first_rows(plan, query, same)?;
                 }
@@ -1044,4 +1042,20 @@ fn name_of(expr: &Expr) -> Option<(String, bool)> {
         },
         _ => return None,
     })
+}
+
+/// The rows of a plan in an order.
+pub(super) fn sorted(plan: Plan, keys: Vec<SortKey>) -> Plan {
+    let (schema, keys) = (plan.schema.clone(), keys.into_iter().map(as_sorted).collect());
+    Plan { op: Op::Sort { input: Box::new(plan), keys }, schema }
+}
+
+/// A key whose values have the order of its type, which those of text search do not have as they are kept.
+pub(super) fn as_sorted(key: SortKey) -> SortKey {
+    if !matches!(key.expr.ty().kind, TypeKind::TsVector | TypeKind::TsQuery) {
+        return key;
+    }
+    let ty = Type::new(TypeKind::Bytea);
+    let expr = Scalar::Call { function: &SEARCH_ORDER, args: vec![key.expr], ty, position: NOWHERE };
+    SortKey { expr, ..key }
 }

@@ -298,7 +298,7 @@ pub(super) fn append(plan: Plan, over: Over, schema: Vec<crate::plan::OutputColu
     let keys: Vec<SortKey> = partition.iter().map(ascending).chain(order.iter().cloned()).collect();
     let input = match keys.is_empty() {
         true => plan,
-        false => Plan { schema: plan.schema.clone(), op: Op::Sort { input: Box::new(plan), keys } },
+        false => super::select::sorted(plan, keys),
     };
     Plan { op: Op::Window { input: Box::new(input), partition, order, calls }, schema }
 }

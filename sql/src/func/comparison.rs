@@ -63,8 +63,6 @@ comparisons! {
     Jsonb Jsonb "jsonb_" "jsonb_";
     Inet Inet "network_" "network_";
     MacAddr MacAddr "macaddr_" "macaddr_";
-    TsVector TsVector "tsvector_" "tsvector_";
-    TsQuery TsQuery "tsquery_" "tsquery_";
     Bit Bit "bit" "bit";
     VarBit VarBit "varbit" "varbit";
     TimeTz TimeTz "timetz_" "timetz_";
@@ -92,6 +90,10 @@ static OTHERS: &[Builtin] = &[
     one!("bpchar_pattern_le", Bpchar, Bpchar, Le, "~<=~"),
     one!("bpchar_pattern_ge", Bpchar, Bpchar, Ge, "~>=~"),
     one!("bpchar_pattern_gt", Bpchar, Bpchar, Gt, "~>~"),
+    one!("tsvector_eq", TsVector, TsVector, Eq, "="),
+    one!("tsvector_ne", TsVector, TsVector, Ne, "<>"),
+    one!("tsquery_eq", TsQuery, TsQuery, Eq, "="),
+    one!("tsquery_ne", TsQuery, TsQuery, Ne, "<>"),
     one!("hstore_eq", Hstore, Hstore, Eq, "="),
     one!("hstore_ne", Hstore, Hstore, Ne, "<>"),
     Builtin::new(

@@ -72,7 +72,7 @@ pub use registry::{
     signatures, support_functions,
 };
 pub use sample::SAMPLE;
-pub use search::{UPDATE_TRIGGER, updated};
+pub use search::{SEARCH_ORDER, UPDATE_TRIGGER, updated};
 pub use string::{check_regex, like_prefix, quote_literal, regex_prefix};
 pub use table::{TableFunction, lookup_table_function};
 pub use waiting::Wait;

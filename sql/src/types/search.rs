@@ -1,6 +1,7 @@
 //! Text search: documents as sorted words with their places (`tsvector`), and what they are searched for (`tsquery`).
 //!
-//! Both are kept as the text that PostgreSQL shows, so rows, keys and comparisons take them as texts.
+//! Both are kept as the text that PostgreSQL shows, so rows and keys take them as texts. Their order is another
+//! (`func/search/order.rs`).
 
 use std::fmt;
 

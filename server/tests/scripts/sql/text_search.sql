@@ -45,3 +45,12 @@ SELECT numnode(plainto_tsquery('simple', repeat('cat ', 3000)));
 -- Options stand in quotes of either kind.
 SELECT ts_headline('english', 'a fat cat, a thin cat', 'cat', $$StartSel='<i class="x">', StopSel = "</i>", MaxWords=9, MinWords=2$$), ts_headline('english', 'a fat cat', 'cat', 'StartSel=''''''[''''''');
 SELECT ts_headline('english', 'a fat cat', 'cat', 'StartSel=< >');
+-- Order goes by size first.
+CREATE TABLE sorted (v tsvector, q tsquery);
+CREATE INDEX ON sorted (v);
+INSERT INTO sorted VALUES ('b', 'b'), ('a b', 'a'), ('zz', 'c'), ('a:1', 'zz'), ('a:2', '!a'), ('a:2A', 'a & b'), ('a:1,2', 'b & a'), ('abcd', 'a | b'), ('', 'a <-> b'),
+  ('abcde', 'a <2> b'), ('a:1 b', 'new & york'), ('a b:1', '!a & b'), ('é', 'é'), ('ab:3', 'moscow'), ('ab c', 'london'), (NULL, NULL);
+SELECT v FROM sorted ORDER BY v;
+SELECT DISTINCT q FROM sorted ORDER BY q DESC;
+SELECT v, rank() OVER (ORDER BY q) FROM sorted WHERE v >= 'a:2' AND q < 'a & b' ORDER BY v LIMIT 9;
+SELECT array_agg(q ORDER BY v), array_agg(DISTINCT v), count(*) FILTER (WHERE (v, 1) <= ('zz', 0)) FROM sorted;

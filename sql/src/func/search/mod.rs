@@ -2,6 +2,7 @@
 
 mod document;
 mod headline;
+mod order;
 mod rank;
 mod sets;
 mod stem;
@@ -9,6 +10,7 @@ mod words;
 
 use std::collections::BTreeSet;
 
+pub use order::SEARCH_ORDER;
 pub(super) use sets::SETS;
 use words::tokens;
 
@@ -524,7 +526,7 @@ static RANKS: &[Builtin] = ranks! {
     "ts_rank_cd" rank::by_covers;
 };
 
-pub(super) static LISTS: &[&[Builtin]] = &[CONFIGURED, FUNCTIONS, RANKS];
+pub(super) static LISTS: &[&[Builtin]] = &[CONFIGURED, FUNCTIONS, RANKS, order::OPERATORS];
 
 /// The trigger function that there is without anybody having made it, by name and OID.
 pub const UPDATE_TRIGGER: (&str, Oid) = ("tsvector_update_trigger", 3752);
