@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use cairn_sql::session::Format;
+use cairn_sql::types::encoding::{Encoding, Way};
 use cairn_sql::{SqlError, SqlState};
 use smallvec::SmallVec;
 
@@ -96,6 +97,23 @@ pub struct Call {
 }
 
 impl Frame {
+    /// Brings the strings with which the body begins into UTF-8. Values and COPY's data are left to the session, which knows what
+    /// they are.
+    #[cold]
+    pub fn convert(&mut self, from: Encoding) -> Result<(), SqlError> {
+        let strings = match self.kind {
+            b'P' | b'B' => 2,
+            b'Q' | b'D' | b'E' | b'C' | b'f' => 1,
+            _ => 0,
+        };
+        let end = self.body.split_inclusive(|byte| *byte == 0).take(strings).map(<[u8]>::len).sum();
+        let (texts, rest) = self.body.split_at(end);
+        if !texts.is_ascii() {
+            self.body = [&from.text(texts, Way::In)?[..], rest].concat().into();
+        }
+        Ok(())
+    }
+
     /// Decodes the body. The error is a protocol violation (08P01, FATAL) or something wrong with
     /// the contents that fails only the statement.
     pub fn decode(&self) -> Result<Message<'_>, SqlError> {

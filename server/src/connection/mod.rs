@@ -144,7 +144,7 @@ where
             return Err(Ending::Quiet);
         }
         let waiting = if self.pipeline { Waiting::Pipeline } else { Waiting::Ready };
-        let frame = match self.next(waiting).await? {
+        let mut frame = match self.next(waiting).await? {
             Some(Incoming::Message(frame)) => frame,
             Some(Incoming::Refused(kind, error)) => return Box::pin(self.refuse(kind, error)).await,
             None => {
@@ -152,7 +152,9 @@ where
                 return self.send().await;
             }
         };
-        let message = match frame.decode() {
+        let encoding = self.output.encoding();
+        let converted = if encoding.converts() { frame.convert(encoding) } else { Ok(()) };
+        let message = match converted.and_then(|()| frame.decode()) {
             Ok(message) => message,
             Err(error) if error.state() == SqlState::PROTOCOL_VIOLATION => return Err(Ending::Fatal(error)),
             Err(error) => return Box::pin(self.refuse(frame.kind, error)).await,
@@ -307,7 +309,7 @@ where
                         }
                     },
                 };
-                let frame = match incoming {
+                let mut frame = match incoming {
                     Ok(Some(Incoming::Message(frame))) => frame,
                     Ok(None) => continue,
                     Ok(Some(Incoming::Refused(_, error))) => {
@@ -320,7 +322,11 @@ where
                     }
                     Err(ending) => return Err(Failure::Ending(ending)),
                 };
-                let message = frame.decode().map_err(|error| Failure::Ending(Ending::Fatal(error)))?;
+                let encoding = self.output.encoding();
+                let converted = if encoding.converts() { frame.convert(encoding) } else { Ok(()) };
+                let message = converted
+                    .and_then(|()| frame.decode())
+                    .map_err(|error| Failure::Ending(Ending::Fatal(error)))?;
                 let mut watch = watching(&self.session, &self.handle, &self.cancel, &self.completed);
                 watch.timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
                 match message {

@@ -13,6 +13,7 @@ use bytes::BufMut;
 use cairn_kv::seam::BoxFuture;
 use cairn_sql::plan::OutputColumn;
 use cairn_sql::session::{Format, ResultSink, Severity, TransactionStatus};
+use cairn_sql::types::encoding::{Encoding, Way};
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, write_binary, write_text};
 use cairn_sql::{Result, SqlError, SqlState};
 use tokio::io::AsyncWrite;
@@ -48,6 +49,8 @@ pub struct Output<W> {
     handle: Arc<Handle>,
     /// What the text form of values depends on.
     context: Arc<TextContext>,
+    /// What the client speaks.
+    encoding: Encoding,
 }
 
 impl<W: AsyncWrite + Unpin + Send> Output<W> {
@@ -64,7 +67,13 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
             broken: None,
             handle,
             context: Arc::default(),
+            encoding: Encoding::default(),
         }
+    }
+
+    /// What the client speaks.
+    pub fn encoding(&self) -> Encoding {
+        self.encoding
     }
 
     /// How many statements have completed, to watch while one runs.
@@ -136,7 +145,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
 
     /// ErrorResponse. `statement` is the text that the error's position refers to.
     pub fn error(&mut self, severity: &str, error: &SqlError, statement: &str) {
-        report(&mut self.buffer, b'E', severity, error, statement);
+        report(&mut self.buffer, b'E', severity, error, statement, self.encoding);
     }
 
     /// Sends what is buffered.
@@ -207,6 +216,21 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
         self.buffer[start..start + 4].copy_from_slice(&(length as u32).to_be_bytes());
     }
 
+    /// Brings the value with which the buffer ends into the client's encoding.
+    #[cold]
+    fn convert(&mut self, start: usize, kind: TypeKind, format: Format) -> Result<()> {
+        let value = &self.buffer[start..];
+        let converted = match format {
+            Format::Text => self.encoding.text(value, Way::Out)?,
+            Format::Binary => self.encoding.binary(value, kind, Way::Out, &self.context)?,
+        };
+        if let Cow::Owned(converted) = converted {
+            self.buffer.truncate(start);
+            self.buffer.extend(converted);
+        }
+        Ok(())
+    }
+
     fn copy_response(&mut self, kind: u8, columns: usize, format: Format) {
         let start = self.begin(kind);
         self.buffer.put_u8(format as u8);
@@ -221,12 +245,19 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
 /// The bytes of a FATAL ErrorResponse, for a client without a session.
 pub fn fatal(error: &SqlError) -> Vec<u8> {
     let mut buffer = Vec::new();
-    report(&mut buffer, b'E', "FATAL", error, "");
+    report(&mut buffer, b'E', "FATAL", error, "", Encoding::default());
     buffer
 }
 
 /// ErrorResponse or NoticeResponse.
-fn report(buffer: &mut Vec<u8>, kind: u8, severity: &str, error: &SqlError, statement: &str) {
+fn report(
+    buffer: &mut Vec<u8>,
+    kind: u8,
+    severity: &str,
+    error: &SqlError,
+    statement: &str,
+    encoding: Encoding,
+) {
     let fields = error.fields();
     let position = fields.position.map(|byte| characters_before(statement, byte).to_string());
     let inner = fields.inner.as_ref().map(|(byte, text)| characters_before(text, *byte).to_string());
@@ -253,7 +284,7 @@ fn report(buffer: &mut Vec<u8>, kind: u8, severity: &str, error: &SqlError, stat
     ] {
         if let Some(value) = value {
             buffer.put_u8(code);
-            put_text(buffer, value);
+            put_text(buffer, value, encoding);
         }
     }
     buffer.put_u8(0);
@@ -262,10 +293,10 @@ fn report(buffer: &mut Vec<u8>, kind: u8, severity: &str, error: &SqlError, stat
 }
 
 /// A zero-terminated string.
-fn put_text(buffer: &mut Vec<u8>, text: &str) {
+fn put_text(buffer: &mut Vec<u8>, text: &str, encoding: Encoding) {
     // A zero within would end the field early and leave the rest to be misread.
     let text = text.split('\0').next().unwrap_or_default();
-    buffer.put_slice(text.as_bytes());
+    buffer.put_slice(&encoding.lossy(text));
     buffer.put_u8(0);
 }
 
@@ -290,7 +321,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
         let start = self.begin(b'T');
         self.buffer.put_u16(columns.len() as u16);
         for (i, column) in columns.iter().enumerate() {
-            put_text(&mut self.buffer, &column.name);
+            put_text(&mut self.buffer, &column.name, self.encoding);
             let (table, attribute) = column.source;
             self.buffer.put_u32(table);
             self.buffer.put_i16(attribute);
@@ -331,10 +362,25 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
                 Format::Text => write_text(datum, column.ty, &self.context, &mut self.buffer),
                 Format::Binary => write_binary(datum, column.ty, &self.context, &mut self.buffer),
             }
+            if self.encoding.converts()
+                && let Err(error) = self.convert(value, column.ty.kind, format_of(formats, i))
+            {
+                self.buffer.truncate(start - 1);
+                self.refused = Some(error);
+                return;
+            }
             let length = (self.buffer.len() - value) as u32;
             self.buffer[value - 4..value].copy_from_slice(&length.to_be_bytes());
         }
         self.end(start);
+    }
+
+    fn check_rows(&mut self) -> Result<()> {
+        self.refused.take().map_or(Ok(()), Err)
+    }
+
+    fn client_encoding(&mut self, encoding: Encoding) {
+        self.encoding = encoding;
     }
 
     fn complete(&mut self, tag: &str) {
@@ -361,21 +407,21 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
             Severity::Warning => "WARNING",
             Severity::Info => "INFO",
         };
-        report(&mut self.buffer, b'N', severity, notice, "");
+        report(&mut self.buffer, b'N', severity, notice, "", self.encoding);
     }
 
     fn parameter_status(&mut self, name: &str, value: &str) {
         let start = self.begin(b'S');
-        put_text(&mut self.buffer, name);
-        put_text(&mut self.buffer, value);
+        put_text(&mut self.buffer, name, self.encoding);
+        put_text(&mut self.buffer, value, self.encoding);
         self.end(start);
     }
 
     fn notification(&mut self, pid: i32, channel: &str, payload: &str) {
         let start = self.begin(b'A');
         self.buffer.put_i32(pid);
-        put_text(&mut self.buffer, channel);
-        put_text(&mut self.buffer, payload);
+        put_text(&mut self.buffer, channel, self.encoding);
+        put_text(&mut self.buffer, payload, self.encoding);
         self.end(start);
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes, BytesMut};
 use cairn_sql::session::{ClientInfo, ResultSink as _, Severity};
+use cairn_sql::types::encoding::Encoding;
 use cairn_sql::{Result, SqlError, SqlState};
 use pgwire::messages::cancel::CancelRequest;
 use pgwire::messages::startup::{
@@ -96,6 +97,9 @@ pub fn welcome<W: AsyncWrite + Unpin + Send>(
     }
     output.pgwire(&Authentication::Ok);
     for (name, value) in session.reported_settings() {
+        if name == "client_encoding" {
+            output.client_encoding(Encoding::named(&value).unwrap_or_default());
+        }
         output.pgwire(&ParameterStatus::new(name, value));
     }
     let secret = match hello.minor {

@@ -78,4 +78,20 @@ with psycopg.connect(conninfo) as db:
         assert db.execute("SELECT pg_advisory_unlock(42)").fetchone() == (True,)
         assert other.execute("SELECT pg_try_advisory_xact_lock(42)").fetchone() == (True,)
     db.execute("DROP TABLE orders")
+# A client of another encoding has it wherever there is text, in both formats.
+with psycopg.connect(conninfo, autocommit=True, client_encoding="latin9") as db:
+    db.execute('CREATE TEMP TABLE "prix €" (t text, a text[], n int)')
+    row = ("5 €", ["œ", None, "é"], -2)
+    db.execute('INSERT INTO "prix €" VALUES (%t, %t, %t), (%b, %b, %b)', row + row)
+    for kind in ("", "(FORMAT BINARY)"):
+        with db.cursor().copy(f'COPY "prix €" FROM STDIN {kind}') as copy:
+            copy.set_types(["text", "text[]", "int4"])
+            copy.write_row(row)
+        with db.cursor().copy(f'COPY "prix €" TO STDOUT {kind}') as copy:
+            copy.set_types(["text", "text[]", "int4"])
+            assert all(copied == row for copied in copy.rows())
+    for binary in (False, True):
+        assert db.execute('TABLE "prix €"', binary=binary).fetchall() == [row] * 4
+    assert db.execute("SELECT DISTINCT (t, n), ascii(right(t, 1)) FROM \"prix €\"", binary=True).fetchall() == [(("5 €", -2), 0x20AC)]
+
 print("done")

@@ -512,11 +512,7 @@ impl Binder<'_> {
             let is_finer = common.kind == TypeKind::Float4
                 && !matches!(value.ty().kind, TypeKind::Float4 | TypeKind::Unknown);
             let equals = equality(TypeKind::Float8).filter(|_| is_finer).unwrap_or(equals);
-            let to = if equals.args[0].is_polymorphic() {
-                common
-            } else {
-                Type::new(equals.args[0])
-            };
+            let to = if equals.args[0].is_polymorphic() { common } else { Type::new(equals.args[0]) };
             let left_value = self.coerce(value, to, CastContext::Implicit, left.position)?;
             // What a text is read as is not always what is compared: names of tables are, as OIDs.
             let read_as = Some(Type::new(common.kind)).filter(|ty| ty.kind.category() != Category::String);

@@ -1,9 +1,11 @@
 //! COPY's binary format: a header, then rows of counted fields in the types' binary forms, then an end marker.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use super::fields::MAX_LINE;
 use crate::plan::OutputColumn;
+use crate::types::encoding::{Encoding, Way};
 use crate::types::{Datum, TextContext, write_binary};
 use crate::{Result, SqlError, SqlState};
 
@@ -19,17 +21,28 @@ pub fn write_header(out: &mut Vec<u8>) {
 }
 
 /// Appends a row.
-pub fn write_row(row: &[Datum], columns: &[OutputColumn], text: &TextContext, out: &mut Vec<u8>) {
+pub fn write_row(
+    row: &[Datum],
+    columns: &[OutputColumn],
+    text: &TextContext,
+    encoding: Encoding,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     out.extend_from_slice(&(row.len() as i16).to_be_bytes());
     for (value, column) in row.iter().zip(columns) {
         let at = out.len();
         out.extend_from_slice(&(-1i32).to_be_bytes());
         if !value.is_null() {
             write_binary(value, column.ty, text, out);
+            if let Cow::Owned(converted) = encoding.binary(&out[at + 4..], column.ty.kind, Way::Out, text)? {
+                out.truncate(at + 4);
+                out.extend(converted);
+            }
             let length = (out.len() - at - 4) as i32;
             out[at..at + 4].copy_from_slice(&length.to_be_bytes());
         }
     }
+    Ok(())
 }
 
 /// Appends the end marker.
@@ -177,8 +190,22 @@ mod tests {
         let columns = [column(TypeKind::Int4), column(TypeKind::Text)];
         let mut data = Vec::new();
         write_header(&mut data);
-        write_row(&[Datum::Int4(7), Datum::text("seven")], &columns, &TextContext::default(), &mut data);
-        write_row(&[Datum::Null, Datum::text("")], &columns, &TextContext::default(), &mut data);
+        write_row(
+            &[Datum::Int4(7), Datum::text("seven")],
+            &columns,
+            &TextContext::default(),
+            Encoding::Utf8,
+            &mut data,
+        )
+        .unwrap();
+        write_row(
+            &[Datum::Null, Datum::text("")],
+            &columns,
+            &TextContext::default(),
+            Encoding::Utf8,
+            &mut data,
+        )
+        .unwrap();
         write_end(&mut data);
         for size in 1..=data.len() {
             let (mut rows, mut found) = (Rows::default(), Vec::new());

@@ -20,6 +20,7 @@ use crate::expr::{EvalContext, Program, Scalar};
 use crate::plan::Rules;
 use crate::session::{Event, SqlNode};
 use crate::types::binary::utf8;
+use crate::types::encoding::Way;
 use crate::types::{Datum, TextContext, parse_text, read_binary};
 use crate::{Result, SqlError, SqlState};
 
@@ -182,7 +183,7 @@ impl CopyIn {
         }
         match data {
             Some(data) if self.options.binary => self.binary.push(data),
-            Some(data) => self.lines.push(data),
+            Some(data) => self.lines.push(&self.options.encoding.text(data, Way::In)?),
             None => {}
         }
         let text = self.eval.text.clone();
@@ -234,7 +235,7 @@ impl CopyIn {
         if self.options.binary {
             self.binary.push(data)
         } else {
-            self.lines.push(data)
+            self.lines.push(&self.options.encoding.text(data, Way::In)?)
         }
         self.run(node, txn, false).await
     }
@@ -339,7 +340,11 @@ impl CopyIn {
         }
         for (i, position) in self.columns.iter().enumerate() {
             let column = &self.writer.table.columns[*position];
-            let value = self.binary.field(i).map(|bytes| read_binary(bytes, column.ty, text)).transpose();
+            let encoding = self.options.encoding;
+            let read = |bytes: &[u8]| {
+                read_binary(&encoding.binary(bytes, column.ty.kind, Way::In, text)?, column.ty, text)
+            };
+            let value = self.binary.field(i).map(read).transpose();
             self.row[*position] = value
                 .map_err(|error| error.context(format!("{}, column {}", self.position(), column.name)))?
                 .unwrap_or(Datum::Null);

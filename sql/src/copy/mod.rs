@@ -10,6 +10,7 @@ pub use to::Writer;
 
 use crate::ast::{CopyFormat, CopyOptions, Ident};
 use crate::session::Format;
+use crate::types::encoding::Encoding;
 use crate::{Result, SqlError, SqlState};
 
 /// Options with their defaults filled in.
@@ -37,6 +38,8 @@ pub struct Options {
     pub force_not_null: Vec<Ident>,
     /// Columns in which a quoted NULL is one.
     pub force_null: Vec<Ident>,
+    /// Encoding of the data.
+    pub encoding: Encoding,
 }
 
 impl Options {
@@ -45,8 +48,8 @@ impl Options {
         if self.binary { Format::Binary } else { Format::Text }
     }
 
-    /// Checks and completes options.
-    pub fn new(given: &CopyOptions, from: bool) -> Result<Options> {
+    /// Checks and completes options, for a client of an encoding.
+    pub fn new(given: &CopyOptions, from: bool, client: Encoding) -> Result<Options> {
         let refused = |what: &str| Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, what.to_owned()));
         let csv = given.format == CopyFormat::Csv;
         let binary = given.format == CopyFormat::Binary;
@@ -87,14 +90,13 @@ impl Options {
                 return refused(&format!("COPY {name} only available using COPY {direction}"));
             }
         }
-        if let Some(encoding) = &given.encoding
-            && !encoding.eq_ignore_ascii_case("utf8")
-            && !encoding.eq_ignore_ascii_case("utf-8")
-            // Whose texts are taken as they come.
-            && !encoding.eq_ignore_ascii_case("sql_ascii")
-        {
-            return Err(SqlError::unsupported(format_args!("COPY in encoding \"{encoding}\"")));
-        }
+        let named = |name: &str| {
+            Encoding::named(name)
+                .ok_or_else(|| SqlError::unsupported(format_args!("COPY in encoding \"{name}\"")))
+        };
+        // Binary forms are always the client's.
+        let encoding =
+            given.encoding.as_deref().map(named).transpose()?.filter(|_| !binary).unwrap_or(client);
         let quote = byte("quote", &given.quote, b'"')?;
         Ok(Options {
             binary,
@@ -108,6 +110,7 @@ impl Options {
             force_quote: given.force_quote.clone(),
             force_not_null: given.force_not_null.clone(),
             force_null: given.force_null.clone(),
+            encoding,
         })
     }
 }

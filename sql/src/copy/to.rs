@@ -1,8 +1,11 @@
 //! COPY TO STDOUT.
 
+use std::borrow::Cow;
+
 use super::{Options, binary, chosen};
 use crate::Result;
 use crate::plan::OutputColumn;
+use crate::types::encoding::Way;
 use crate::types::{Datum, TextContext, write_text};
 
 /// Writes rows.
@@ -26,13 +29,14 @@ impl Writer {
     }
 
     /// Appends what comes before the first row.
-    pub fn begin(&mut self, columns: &[OutputColumn], out: &mut Vec<u8>) {
+    pub fn begin(&mut self, columns: &[OutputColumn], out: &mut Vec<u8>) -> Result<()> {
         if self.options.binary {
-            return binary::write_header(out);
+            binary::write_header(out);
         }
         if !self.options.header {
-            return;
+            return Ok(());
         }
+        let start = out.len();
         for (i, column) in columns.iter().enumerate() {
             if i > 0 {
                 out.push(self.options.delimiter);
@@ -41,7 +45,7 @@ impl Writer {
             self.value.extend_from_slice(column.name.as_bytes());
             self.put_value(columns.len() == 1, false, out);
         }
-        out.push(b'\n');
+        self.end_line(start, out)
     }
 
     /// Appends what comes after the last row.
@@ -52,10 +56,17 @@ impl Writer {
     }
 
     /// Appends a row.
-    pub fn row(&mut self, row: &[Datum], columns: &[OutputColumn], text: &TextContext, out: &mut Vec<u8>) {
+    pub fn row(
+        &mut self,
+        row: &[Datum],
+        columns: &[OutputColumn],
+        text: &TextContext,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
         if self.options.binary {
-            return binary::write_row(row, columns, text, out);
+            return binary::write_row(row, columns, text, self.options.encoding, out);
         }
+        let start = out.len();
         for (i, (value, column)) in row.iter().zip(columns).enumerate() {
             if i > 0 {
                 out.push(self.options.delimiter);
@@ -68,7 +79,17 @@ impl Writer {
             write_text(value, column.ty, text, &mut self.value);
             self.put_value(row.len() == 1, self.quoted[i], out);
         }
+        self.end_line(start, out)
+    }
+
+    /// Ends the line that begins at `start`, and brings it into the encoding.
+    fn end_line(&self, start: usize, out: &mut Vec<u8>) -> Result<()> {
+        if let Cow::Owned(converted) = self.options.encoding.text(&out[start..], Way::Out)? {
+            out.truncate(start);
+            out.extend(converted);
+        }
         out.push(b'\n');
+        Ok(())
     }
 
     fn put_value(&self, only: bool, quoted: bool, out: &mut Vec<u8>) {

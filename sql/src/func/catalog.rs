@@ -14,6 +14,7 @@ use crate::plan::print::Layout;
 use crate::plan::readable::readable;
 use crate::types::TypeKind;
 use crate::types::builtin::{Bool, Int2, Int4, Int8, Name, PgNodeTree, Regclass, Text};
+use crate::types::encoding::Encoding;
 use crate::types::partition_hash::partition_hash;
 use crate::types::{Datum, Type, bare_name, parse_text, text as names};
 use crate::{Result, SqlError, SqlState};
@@ -181,18 +182,8 @@ fn user_name(c: &EvalContext, role: u32) -> Result<Datum> {
     string(Some(roles.get(role).map_or_else(|| format!("unknown (OID={role})"), |role| role.name.clone())))
 }
 
-fn encoding_name(number: i32) -> &'static str {
-    match number {
-        0 => "SQL_ASCII",
-        6 => "UTF8",
-        8 => "LATIN1",
-        _ => "",
-    }
-}
-
-fn encoding_number(name: &str) -> i32 {
-    let known = |number: &i32| !name.is_empty() && encoding_name(*number).eq_ignore_ascii_case(name);
-    [0, 6, 8].into_iter().find(known).unwrap_or(-1)
+fn encoding(number: &Datum) -> Option<Encoding> {
+    Encoding::numbered(int4(number).into())
 }
 
 /// Argument types of a function as `\df` shows them; those of users' with defaults where these matter.
@@ -470,14 +461,14 @@ static DEFINITIONS: &[Builtin] = &[
         "pg_encoding_to_char",
         &[Int4],
         Name,
-        Body::Plain(|a| Ok(Datum::text(encoding_name(int4(&a[0]))))),
+        Body::Plain(|a| Ok(Datum::text(encoding(&a[0]).map_or("", Encoding::name)))),
     )
     .stable(),
     Builtin::new(
         "pg_char_to_encoding",
         &[Name],
         Int4,
-        Body::Plain(|a| Ok(Datum::Int4(encoding_number(super::args::text(&a[0]))))),
+        Body::Plain(|a| Ok(Datum::Int4(Encoding::named(text(&a[0])).map_or(-1, |known| known as i32)))),
     )
     .stable(),
     Builtin::new(
@@ -485,10 +476,10 @@ static DEFINITIONS: &[Builtin] = &[
         &[Int4],
         Int4,
         Body::Plain(|a| {
-            Ok(match int4(&a[0]) {
-                6 => Datum::Int4(4),
-                0 | 8 => Datum::Int4(1),
-                _ => Datum::Null,
+            Ok(match encoding(&a[0]) {
+                Some(Encoding::Utf8) => Datum::Int4(4),
+                Some(_) => Datum::Int4(1),
+                None => Datum::Null,
             })
         }),
     )

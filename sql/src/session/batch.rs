@@ -69,6 +69,7 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<Outcome> {
         let Item { statement, text } = item.clone();
+        self.tell_encoding(sink);
         self.check_not_failed(&statement)?;
         self.enter_named_past(&statement).await?;
         let compiled = self.compile_statement(&statement, &[], None).await?;

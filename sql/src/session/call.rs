@@ -6,6 +6,7 @@ use super::routine::Collected;
 use super::{Format, ResultSink, Session};
 use crate::func::all_functions;
 use crate::parse::quote_identifier;
+use crate::types::encoding::Way;
 use crate::types::{write_binary, write_text};
 use crate::{Result, SqlError, SqlState};
 
@@ -36,11 +37,18 @@ impl Session {
             return Ok(None);
         }
         let (mut out, context) = (Vec::new(), self.derived().text.clone());
-        match format {
-            Format::Text => write_text(&row[0], column.ty, &context, &mut out),
-            Format::Binary => write_binary(&row[0], column.ty, &context, &mut out),
-        }
-        Ok(Some(out))
+        let encoding = self.settings.encoding();
+        let sent = match format {
+            Format::Text => {
+                write_text(&row[0], column.ty, &context, &mut out);
+                encoding.text(&out, Way::Out)?
+            }
+            Format::Binary => {
+                write_binary(&row[0], column.ty, &context, &mut out);
+                encoding.binary(&out, column.ty.kind, Way::Out, &context)?
+            }
+        };
+        Ok(Some(sent.into_owned()))
     }
 
     async fn call_as_statement(

@@ -66,6 +66,7 @@ use crate::notify::listeners::Listener;
 use crate::parse;
 use crate::plan::OutputColumn;
 use crate::role::Role;
+use crate::types::encoding::Encoding;
 use crate::types::network::Inet;
 use crate::types::{Datum, TextContext, Type};
 use crate::{Result, SqlError, SqlState};
@@ -126,6 +127,12 @@ pub trait ResultSink: Send {
     fn parameter_description(&mut self, types: &[Type]);
     /// One row. `formats` has one entry for each column, or none (all text).
     fn row(&mut self, row: &[Datum], columns: &[OutputColumn], formats: &[Format]);
+    /// Fails where a row could not be sent, so that its statement does not commit.
+    fn check_rows(&mut self) -> Result<()> {
+        Ok(())
+    }
+    /// What the client speaks from now on.
+    fn client_encoding(&mut self, _encoding: Encoding) {}
     /// A statement is complete; the tag is `INSERT 0 1`, `SELECT 5` and so on.
     fn complete(&mut self, tag: &str);
     /// An empty query string.
@@ -541,7 +548,9 @@ impl Session {
             // What follows up to Sync belongs to it.
             txn.shared = true;
         }
-        self.after_message(outcome).await
+        let outcome = self.after_message(outcome).await;
+        self.tell_encoding(sink);
+        outcome
     }
 
     fn nanos(&self) -> u64 {

@@ -16,6 +16,7 @@ use crate::exec::{Memory, Operator};
 use crate::expr::EvalContext;
 use crate::parse;
 use crate::plan::{OutputColumn, Planned, Utility};
+use crate::types::encoding::Way;
 use crate::types::{Datum, Type, parse_text, read_binary};
 use crate::{Result, SqlError, SqlState};
 
@@ -275,15 +276,18 @@ impl Session {
                 ),
             ));
         }
-        let text = self.derived().text.clone();
+        let (text, encoding) = (self.derived().text.clone(), self.settings.encoding());
         let mut params = Vec::with_capacity(parameters.len());
         for (i, (value, ty)) in parameters.iter().zip(types).enumerate() {
             let ty = Type::new(ty.kind);
             params.push(match (value, format_at(parameter_formats, i)) {
                 (None, _) => Datum::Null,
-                (Some(bytes), Format::Binary) => read_binary(bytes, ty, &text)?,
+                (Some(bytes), Format::Binary) => {
+                    read_binary(&encoding.binary(bytes, ty.kind, Way::In, &text)?, ty, &text)?
+                }
                 (Some(bytes), Format::Text) => {
-                    let input = std::str::from_utf8(bytes).map_err(|_| {
+                    let bytes = encoding.text(bytes, Way::In)?;
+                    let input = std::str::from_utf8(&bytes).map_err(|_| {
                         SqlError::new(
                             SqlState::CHARACTER_NOT_IN_REPERTOIRE,
                             "invalid byte sequence for encoding \"UTF8\"",

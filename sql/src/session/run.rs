@@ -402,6 +402,7 @@ impl Session {
             let mut cx = txn.context(&self.node, &mut eval, &memory, &self.cancel);
             let mut output = |row: &[Datum]| sink.row(row, &plan.columns, fetch.formats);
             let rows = direct.run(&mut cx, goes_on, &mut self.scratch, &mut output).await?;
+            sink.check_rows()?;
             // It may have found nothing to do.
             txn.txn.lock_now(true).await?;
             self.check_unlocked()?;

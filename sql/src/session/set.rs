@@ -85,11 +85,19 @@ impl Session {
         Ok(())
     }
 
+    /// Another encoding counts at once, before the client is told of it.
+    pub(super) fn tell_encoding(&self, sink: &mut dyn ResultSink) {
+        if self.reported_generation != self.settings.generation() {
+            sink.client_encoding(self.settings.encoding());
+        }
+    }
+
     /// Tells the client of reported settings that have changed, and `pg_stat_activity` of the application's name.
     pub(super) fn report_settings(&mut self, sink: &mut dyn ResultSink) {
         if self.reported_generation == self.settings.generation() {
             return;
         }
+        self.tell_encoding(sink);
         self.reported_generation = self.settings.generation();
         for ((name, value), told) in self.settings.reported().zip(&mut self.reported) {
             if told.1 != value {

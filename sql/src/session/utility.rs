@@ -217,6 +217,7 @@ impl Session {
                     }
                     sink.text_context(&self.derived().text);
                     sink.row(&row, &columns, &work.formats);
+                    sink.check_rows()?;
                 }
                 if matches!(utility, Utility::Do(_)) { "DO".into() } else { "CALL".into() }
             }
@@ -734,7 +735,11 @@ impl Session {
 
     /// COPY.
     async fn copy(&mut self, copy: &BoundCopy, sink: &mut dyn ResultSink, last: bool) -> Result<Outcome> {
-        let options = copy::Options::new(&copy.options, matches!(copy.target, CopyTarget::From { .. }))?;
+        let options = copy::Options::new(
+            &copy.options,
+            matches!(copy.target, CopyTarget::From { .. }),
+            self.settings.encoding(),
+        )?;
         self.ensure_transaction();
         match &copy.target {
             CopyTarget::From { table, columns, defaults, restricted, filter, rules, is_held } => {
@@ -846,14 +851,14 @@ impl Session {
         sink.copy_out(plan.columns.len(), format);
         let (mut line, mut row) = (Vec::new(), Vec::new());
         // In one message with the first row, as clients expect of the binary format.
-        writer.begin(&plan.columns, &mut line);
+        writer.begin(&plan.columns, &mut line)?;
         let mut rows = 0;
         while let Some(batch) = self.next_batch(&executable, &mut *operator, &mut eval, &memory).await? {
             for i in 0..batch.len() {
                 let at = batch.physical(i);
                 row.clear();
                 row.extend(batch.columns.iter().map(|c| c.get(at)));
-                writer.row(&row, &plan.columns, &text, &mut line);
+                writer.row(&row, &plan.columns, &text, &mut line)?;
                 sink.copy_data(&line);
                 line.clear();
                 rows += 1;

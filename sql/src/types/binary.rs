@@ -134,7 +134,7 @@ fn wrong_format() -> SqlError {
     SqlError::new(SqlState::INVALID_BINARY, "incorrect binary data format")
 }
 
-fn insufficient() -> SqlError {
+pub(super) fn insufficient() -> SqlError {
     SqlError::new(SqlState::PROTOCOL_VIOLATION, "insufficient data left in message")
 }
 

@@ -12,6 +12,7 @@ pub mod configuration;
 pub mod context;
 pub mod datetime;
 pub mod domain;
+pub mod encoding;
 pub mod float;
 pub mod geometry;
 pub mod hstore;

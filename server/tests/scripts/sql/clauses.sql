@@ -79,7 +79,6 @@ COPY t (d, b) TO STDOUT (FORMAT csv, FORCE_NULL (b));
 COPY t (d, b) TO STDOUT (FORMAT csv, FORCE_NOT_NULL (b));
 COPY t (d, b) TO STDOUT (FORMAT csv, FORCE_QUOTE (b));
 COPY t (d, b) TO STDOUT (NOSUCH);
---! differs: text is UTF-8
 COPY t (d, b) TO STDOUT (ENCODING 'latin1');
 COPY t (d, b) FROM STDIN WHERE d > 1;
 3	c

@@ -19,6 +19,7 @@ use crate::expr::EvalContext;
 use crate::parse::quote_identifier;
 use crate::types::TypeKind;
 use crate::types::builtin::{Any, AnyElement, AnyNonArray, Bool, Bpchar, Bytea, Int4, Int8, Name, Text};
+use crate::types::encoding::{Encoding, Way};
 use crate::types::numeric::{Numeric, write_text};
 use crate::types::{Datum, TextContext, Type, letters, text_of};
 use crate::{Result, SqlError, SqlState};
@@ -621,15 +622,20 @@ static TEXTS: &[Builtin] = &[
         "convert_from",
         &[Bytea, Name],
         Text,
-        Body::Plain(|a| string(crate::types::binary::utf8(bytea(&a[0]))?)),
+        Body::Plain(|a| string(crate::types::binary::utf8(&charset(&a[1])?.text(bytea(&a[0]), Way::In)?)?)),
     ),
     Builtin::new(
         "convert_to",
         &[Text, Name],
         Bytea,
-        Body::Plain(|a| Ok(Datum::Bytea(text(&a[0]).as_bytes().into()))),
+        Body::Plain(|a| Ok(Datum::Bytea(charset(&a[1])?.text(text(&a[0]).as_bytes(), Way::Out)?.into()))),
     ),
 ];
+
+fn charset(name: &Datum) -> Result<Encoding> {
+    let name = text(name);
+    Encoding::named(name).ok_or_else(|| SqlError::unsupported(format!("encoding \"{name}\"")))
+}
 
 fn overlay(s: &str, with: &str, start: i32, length: i32) -> Result<Datum> {
     if start <= 0 {

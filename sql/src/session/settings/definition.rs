@@ -132,7 +132,7 @@ static OWN: &[Definition] = &[
         Kind::Bool,
         "Whether the bodies of functions are looked at when they are created.",
     ),
-    reported("client_encoding", "UTF8", Kind::Encoding, "The client's character set: UTF8."),
+    reported("client_encoding", "UTF8", Kind::Encoding, "The client's character set."),
     setting(
         "client_min_messages",
         "notice",

@@ -24,6 +24,7 @@ use crate::catalog::absent;
 use crate::parse::quote_identifier;
 use crate::role::denied;
 use crate::types::context::{DateOrder, DateStyle, IntervalStyle, TextContext};
+use crate::types::encoding::Encoding;
 use crate::{Result, SqlError, SqlState};
 
 use definition::{DEFINITIONS, Kind, LEVELS};
@@ -177,6 +178,12 @@ impl Settings {
     /// Whether the session takes over what others have done.
     pub fn is_replica(&self) -> bool {
         self.text("session_replication_role") == "replica"
+    }
+
+    /// The client's encoding, which each Bind asks for.
+    pub fn encoding(&self) -> Encoding {
+        static POSITION: LazyLock<usize> = LazyLock::new(|| POSITIONS["client_encoding"]);
+        Encoding::numbered(self.current.known[*POSITION].number).unwrap_or_default()
     }
 
     /// Fails for a setting that only superusers change.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::definition::{Definition, HIDDEN, Kind, Unit};
 use jiff::tz::TimeZone;
 
+use crate::types::encoding::Encoding;
 use crate::types::timezone;
 use crate::{Result, SqlError, SqlState};
 
@@ -114,15 +115,10 @@ pub fn parse_after(definition: &Definition, text: &str, before: &str, initial: b
             None => Err(invalid(name, text)),
         },
         Kind::DateStyle => value(&date_style(text, before).ok_or_else(|| invalid(name, text))?, 0),
-        // Whatever is neither letter nor digit does not count, quotes among it.
-        Kind::Encoding => {
-            match text.replace(|c: char| !c.is_ascii_alphanumeric(), "").to_ascii_lowercase().as_str() {
-                "utf8" | "unicode" => value("UTF8", 0),
-                // Texts are sent and taken as they are, which is as UTF-8.
-                "sqlascii" => value("SQL_ASCII", 0),
-                _ => Err(SqlError::unsupported(format_args!("client encoding \"{text}\""))),
-            }
-        }
+        Kind::Encoding => match Encoding::named(text) {
+            Some(encoding) => value(encoding.name(), encoding as i64),
+            None => Err(SqlError::unsupported(format_args!("client encoding \"{text}\""))),
+        },
         Kind::Only(only) => {
             let number = |text: &str| text.trim().parse::<f64>().ok();
             let same = text.eq_ignore_ascii_case(only)
