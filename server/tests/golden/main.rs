@@ -12,6 +12,7 @@
 //! PostgreSQL and, where a mark allows it, from the node. Read the diff as carefully as code.
 
 mod absent;
+mod catalogs;
 mod crews;
 #[path = "../wire/fields.rs"]
 mod fields;

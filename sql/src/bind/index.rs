@@ -164,7 +164,8 @@ impl Binder<'_> {
                 check_immutable(&expression, table, purpose)?;
                 let name = figure_name(expr).unwrap_or_else(|| "expr".into());
                 // A copy names users' functions and types by their OIDs.
-                let named = name.parse().ok().filter(|_| self.is_stored).and_then(|oid| self.catalog.relation(oid));
+                let named =
+                    name.parse().ok().filter(|_| self.is_stored).and_then(|oid| self.catalog.relation(oid));
                 IndexKey::Expression(named.map_or(name, |named| named.name.clone()), expression)
             }
         };

@@ -8,7 +8,7 @@ use crate::types::TypeKind;
 /// A function that an object of the catalog calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FunctionRef {
-    /// A built-in one, by its name and the types of its arguments: another build may give it another OID.
+    /// A built-in one, by its name and the types of its arguments: one that PostgreSQL lacks has no lasting OID.
     BuiltIn(String, Vec<TypeKind>),
     /// A user's.
     Defined(Oid),

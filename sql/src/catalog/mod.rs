@@ -11,6 +11,7 @@ pub mod dependency;
 pub mod describe;
 pub mod event_trigger;
 pub mod extension;
+pub mod facts;
 pub mod function_ref;
 mod index;
 pub mod inheritance;

@@ -7,7 +7,7 @@ use super::{Body, Builtin, all_functions};
 use crate::catalog::system::{
     self, CatalogSource, Relation, definition, find_relation, is_visible, partition, pg_rules, routine,
 };
-use crate::catalog::{Strategy, TableDesc, oids};
+use crate::catalog::{Strategy, TableDesc, facts, oids};
 use crate::expr::EvalContext;
 use crate::parse::quote_identifier;
 use crate::plan::print::Layout;
@@ -192,6 +192,9 @@ fn arguments(c: &EvalContext, function: u32, defaults: bool) -> Result<Datum> {
 }
 
 fn builtin_arguments(function: u32) -> Option<String> {
+    if let Some(known) = facts::FUNCTIONS.get(function) {
+        return Some(known.shown_arguments());
+    }
     let (_, builtin) = all_functions().find(|(id, _)| *id == function)?;
     let last = builtin.args.len().saturating_sub(1);
     let shown = builtin.args.iter().enumerate().map(|(i, kind)| {
@@ -203,7 +206,10 @@ fn builtin_arguments(function: u32) -> Option<String> {
 
 fn result_type(c: &EvalContext, function: u32) -> Result<Datum> {
     let builtin = || all_functions().find(|(id, _)| *id == function);
-    let of_builtin = || Some(bare_name(builtin()?.1.result));
+    let of_builtin = || match facts::FUNCTIONS.get(function) {
+        Some(known) => Some(known.shown_result()),
+        None => Some(bare_name(builtin()?.1.result)),
+    };
     string(routine::result(&*source(c)?, function).or_else(of_builtin))
 }
 

@@ -68,8 +68,8 @@ pub use place::{NUMBER_OF_PLACE, NUMBERS_OF_PLACES, OWN_XID, PLACE, number_of};
 pub use range::{MULTIRANGE, RANGE};
 pub use record::{FIELD, NAMED_ROW, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, ROWS_EQUAL};
 pub use registry::{
-    all_functions, lookup_function, lookup_operator, oid_of, operator_between, proc_name, proc_oid,
-    signatures, support_functions,
+    OF_FUNCTIONS, OF_OPERATORS, all_functions, lookup_function, lookup_operator, oid_of, operator_between,
+    operator_oid, own_operators, proc_oid, support_functions,
 };
 pub use sample::SAMPLE;
 pub use search::{SEARCH_ORDER, UPDATE_TRIGGER, updated};

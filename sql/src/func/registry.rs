@@ -9,6 +9,7 @@ use super::{
     index_property, json, large_object, math, network, number, range, rights, search, send, session, string,
     transition, trigonometry, trigram, unaccent, uuid, waiting, word,
 };
+use crate::catalog::facts::{FUNCTIONS, Names, OPERATORS};
 use crate::types::{Repr, TypeKind};
 
 /// The lists of builtins that have names.
@@ -45,6 +46,7 @@ static LISTS: &[&[&[Builtin]]] = &[
     transition::LISTS,
 ];
 
+/// What PostgreSQL does not have is numbered from here on, by its place in the lists: another build may number it otherwise.
 const FIRST_OID: u32 = 8_000;
 
 static ORDERED: LazyLock<Vec<&'static Builtin>> =
@@ -87,9 +89,18 @@ pub fn operator_between(symbol: &str, kind: TypeKind) -> Option<&'static Builtin
     lookup_operator(symbol).iter().copied().find(|operator| operator.args == [kind, kind])
 }
 
-/// All functions with the OIDs that the catalog gives them.
+/// All functions with the OIDs that the catalog gives them: PostgreSQL's, where it has them.
 pub fn all_functions() -> impl Iterator<Item = (u32, &'static Builtin)> {
-    ORDERED.iter().enumerate().map(|(i, b)| (FIRST_OID + i as u32, *b))
+    static OIDS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+        let theirs = |function: &Builtin| {
+            let open = |kind: &TypeKind| if *kind == TypeKind::Any { TypeKind::AnyElement } else { *kind };
+            let as_open =
+                || FUNCTIONS.find(function.name, &function.args.iter().map(open).collect::<Vec<_>>());
+            FUNCTIONS.find(function.name, function.args).or_else(as_open)
+        };
+        ORDERED.iter().zip(FIRST_OID..).map(|(function, own)| theirs(function).unwrap_or(own)).collect()
+    });
+    OIDS.iter().copied().zip(ORDERED.iter().copied())
 }
 
 /// The OID of a function.
@@ -97,41 +108,80 @@ pub fn oid_of(function: &'static Builtin) -> Option<u32> {
     all_functions().find(|(_, known)| std::ptr::eq(*known, function)).map(|(oid, _)| oid)
 }
 
-/// The same of those that are not called by SQL.
+/// The operators that PostgreSQL does not have, each with the OID of its function.
+pub fn own_operators() -> impl Iterator<Item = (u32, &'static Builtin)> {
+    all_functions().filter(|(_, function)| {
+        let symbol = function.symbol;
+        let is_syntax = symbol.starts_with(char::is_alphabetic) || symbol == "[]";
+        !symbol.is_empty() && !is_syntax && OPERATORS.find(symbol, function.args).is_none()
+    })
+}
+
+/// The OID of an operator.
+pub fn operator_oid(symbol: &str, operands: &[TypeKind]) -> Option<u32> {
+    let own = || own_operators().find(|(_, own)| own.symbol == symbol && own.args == operands);
+    OPERATORS.find(symbol, operands).or_else(|| own().map(|(oid, _)| oid))
+}
+
+/// The functions of extensions' types that are not called by SQL.
 pub fn support_functions() -> impl Iterator<Item = (u32, &'static Support)> {
     let first = FIRST_OID + ORDERED.len() as u32;
     SUPPORT.iter().enumerate().map(move |(i, support)| (first + i as u32, support))
 }
 
-/// OID, name, symbol (of an operator) and argument types of each function.
-pub fn signatures() -> impl Iterator<Item = (u32, &'static str, &'static str, Vec<u32>)> {
-    let oids = |kinds: &[TypeKind]| -> Vec<u32> { kinds.iter().map(|kind| kind.oid()).collect() };
-    let functions = all_functions().map(move |(oid, f)| (oid, f.name, f.symbol, oids(f.args)));
-    functions.chain(support_functions().map(|(oid, f)| (oid, f.name.as_str(), "", f.args.clone())))
+/// Functions or operators, as `regproc` and its like tell them: PostgreSQL's and then Cairn's own.
+pub struct Signatures {
+    by_oid: BTreeMap<u32, (&'static str, Vec<u32>)>,
+    by_name: BTreeMap<&'static str, Vec<u32>>,
 }
 
-/// A function's name by OID.
-pub fn proc_name(oid: u32) -> Option<&'static str> {
-    let index = oid.checked_sub(FIRST_OID)? as usize;
-    match ORDERED.get(index) {
-        Some(builtin) => Some(builtin.name),
-        None => SUPPORT.get(index - ORDERED.len()).map(|support| support.name.as_str()),
-    }
-}
-
-/// The first function of each name. The catalog asks for eight of them in each row of `pg_type`.
-static OIDS: LazyLock<BTreeMap<&'static str, u32>> = LazyLock::new(|| {
-    let mut map = BTreeMap::new();
-    let support = support_functions().map(|(oid, support)| (support.name.as_str(), oid));
-    for (name, oid) in all_functions().map(|(oid, function)| (function.name, oid)).chain(support) {
-        map.entry(name).or_insert(oid);
-    }
-    map
+/// Those of functions.
+pub static OF_FUNCTIONS: LazyLock<Signatures> = LazyLock::new(|| {
+    let own = all_functions()
+        .filter(|(oid, _)| *oid >= FIRST_OID)
+        .map(|(oid, own)| (oid, own.name, oids(own.args)));
+    let support = support_functions().map(|(oid, own)| (oid, own.name.as_str(), own.args.clone()));
+    Signatures::new(&FUNCTIONS, own.chain(support).collect())
 });
+
+/// Those of operators.
+pub static OF_OPERATORS: LazyLock<Signatures> = LazyLock::new(|| {
+    Signatures::new(&OPERATORS, own_operators().map(|(oid, own)| (oid, own.symbol, oids(own.args))).collect())
+});
+
+fn oids(kinds: &[TypeKind]) -> Vec<u32> {
+    kinds.iter().map(|kind| kind.oid()).collect()
+}
+
+impl Signatures {
+    fn new(theirs: &Names, own: Vec<(u32, &'static str, Vec<u32>)>) -> Signatures {
+        let mut all = Signatures { by_oid: BTreeMap::new(), by_name: BTreeMap::new() };
+        for (oid, name, args) in theirs.all().map(|one| (one.oid, one.name, one.args.clone())).chain(own) {
+            all.by_name.entry(name).or_default().push(oid);
+            all.by_oid.insert(oid, (name, args));
+        }
+        all
+    }
+
+    /// The name and the argument types of an OID.
+    pub fn get(&self, oid: u32) -> Option<(&'static str, &[u32])> {
+        self.by_oid.get(&oid).map(|(name, args)| (*name, args.as_slice()))
+    }
+
+    /// The OIDs of a name.
+    pub fn named(&self, name: &str) -> &[u32] {
+        self.by_name.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a name alone does not tell which one is meant. What Cairn adds to a name of PostgreSQL's does not count.
+    pub fn is_ambiguous(&self, name: &str) -> bool {
+        matches!(self.named(name), [first, second, ..] if (*first < FIRST_OID) == (*second < FIRST_OID))
+    }
+}
 
 /// The OID of the first function of a name.
 pub fn proc_oid(name: &str) -> Option<u32> {
-    OIDS.get(name).copied()
+    OF_FUNCTIONS.named(name).first().copied()
 }
 
 #[cfg(test)]

@@ -183,7 +183,7 @@ impl CatalogSource for Source {
         if crate::catalog::system::all_views().any(|view| view.oid == object) {
             return Some((Rights::SELECT, Rights::NONE));
         }
-        if crate::func::proc_name(object).is_some() {
+        if crate::func::OF_FUNCTIONS.get(object).is_some() {
             return Some((Rights::EXECUTE.and(Rights::USAGE), Rights::NONE));
         }
         if is_built_in(object) || TypeKind::from_oid(object).is_some() {

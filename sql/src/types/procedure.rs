@@ -1,8 +1,9 @@
 //! `regprocedure`, `regoper` and `regoperator`: functions and operators told by name and arguments.
 
-use super::{TextContext, Type, TypeKind, format_type, name};
-use crate::func::signatures;
-use crate::func::support::INTERNAL;
+use super::{TextContext, TypeKind, name};
+use crate::catalog::facts;
+use crate::func::{OF_FUNCTIONS, OF_OPERATORS};
+use crate::parse::quote_identifier;
 use crate::{Result, SqlError, SqlState};
 
 /// The text form.
@@ -11,9 +12,6 @@ pub fn show(oid: u32, kind: TypeKind, context: &TextContext) -> Option<String> {
         let args: Vec<String> = args.into_iter().map(|kind| context.type_name(kind)).collect();
         return Some(if kind == TypeKind::Regproc { name } else { format!("{name}({})", args.join(",")) });
     }
-    if kind == TypeKind::Regproc {
-        return crate::func::proc_name(oid).map(str::to_owned);
-    }
     if let Some((name, args)) = context.names.as_ref().and_then(|names| names.operator(oid)) {
         let mut args: Vec<String> = args.into_iter().map(|kind| context.type_name(kind)).collect();
         if args.len() == 1 {
@@ -21,23 +19,18 @@ pub fn show(oid: u32, kind: TypeKind, context: &TextContext) -> Option<String> {
         }
         return Some(if kind == TypeKind::Regoper { name } else { format!("{name}({})", args.join(",")) });
     }
-    let (_, function, operator, args) = signatures().find(|(id, ..)| *id == oid)?;
-    if kind == TypeKind::Regoper {
-        return Some(operator.to_owned());
+    let is_function = matches!(kind, TypeKind::Regproc | TypeKind::Regprocedure);
+    let all = if is_function { &*OF_FUNCTIONS } else { &*OF_OPERATORS };
+    let (name, args) = all.get(oid)?;
+    let shown = if is_function { quote_identifier(name) } else { name.to_owned() };
+    if matches!(kind, TypeKind::Regproc | TypeKind::Regoper) {
+        return Some(if all.is_ambiguous(name) { format!("pg_catalog.{shown}") } else { shown });
     }
-    let named = |oid: &u32| match TypeKind::from_oid(*oid) {
-        Some(kind) => format_type(Type::new(kind)),
-        None if *oid == INTERNAL => "internal".to_owned(),
-        None => oid.to_string(),
-    };
-    let mut args: Vec<String> = args.iter().map(named).collect();
-    if kind == TypeKind::Regprocedure {
-        return Some(format!("{function}({})", args.join(",")));
-    }
-    if args.len() == 1 {
+    let mut args: Vec<String> = args.iter().map(|oid| facts::type_name(*oid)).collect();
+    if !is_function && args.len() == 1 {
         args.insert(0, "NONE".into());
     }
-    Some(format!("{operator}({})", args.join(",")))
+    Some(format!("{shown}({})", args.join(",")))
 }
 
 /// The OID of what `text` tells.
@@ -73,15 +66,16 @@ pub fn parse(text: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
         }
     }
     let name = name.strip_prefix("pg_catalog.").unwrap_or(name).trim_matches('"');
-    let mut found = signatures().filter(|(_, function, operator, types)| {
-        (if is_function { function } else { operator }) == &name
-            && args.as_ref().is_none_or(|args| args == types)
-    });
+    let all = if is_function { &*OF_FUNCTIONS } else { &*OF_OPERATORS };
+    let takes = |oid: &u32| {
+        args.as_ref().is_none_or(|args| all.get(*oid).is_some_and(|(_, types)| types == args.as_slice()))
+    };
+    let mut found = all.named(name).iter().copied().filter(takes);
     match (found.next(), found.next()) {
         (Some(_), Some(_)) if kind == TypeKind::Regoper => {
             Err(SqlError::new(SqlState::AMBIGUOUS_FUNCTION, format!("more than one operator named {name}")))
         }
-        (Some((oid, ..)), _) => Ok(oid),
+        (Some(oid), _) => Ok(oid),
         (None, _) => {
             let message = match is_function {
                 true => format!("function \"{text}\" does not exist"),

@@ -4,12 +4,17 @@
 //! The lists are looked at only once a name was not found. `server/tests/golden/absent.rs` holds them against PostgreSQL's
 //! catalog.
 
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
 use super::extension;
-use crate::func::support_functions;
+use crate::func::lookup_function;
+use crate::func::support::is_support;
 use crate::types::{Category, Repr, TypeKind};
 
 /// `name`, or `name/3` where Cairn has it with other numbers of arguments.
-const FUNCTIONS: &str = include_str!("functions.txt");
+static FUNCTIONS: LazyLock<BTreeSet<&str>> =
+    LazyLock::new(|| include_str!("functions.txt").split_whitespace().collect());
 /// `left,symbol,right` or `symbol,right`.
 const OPERATORS: &str = include_str!("operators.txt");
 /// `schema.name`
@@ -20,12 +25,12 @@ const TYPES: &str = include_str!("types.txt");
 /// Whether a call that no function takes may be one of PostgreSQL's, or of one of its extensions'.
 pub fn is_function(name: &str, args: &[TypeKind]) -> bool {
     let name = name.strip_prefix("pg_catalog.").unwrap_or(name);
-    is_in(FUNCTIONS, name)
-        || is_in(FUNCTIONS, &format!("{name}/{}", args.len()))
+    FUNCTIONS.contains(name)
+        || FUNCTIONS.contains(format!("{name}/{}", args.len()).as_str())
         || name == "length" && args.iter().any(|kind| kind.category() == Category::Geometric)
         || extension::lacks_function(name)
         // These are only named by the catalog.
-        || support_functions().any(|(_, support)| support.name == name && support.args.len() == args.len())
+        || lookup_function(name).is_empty() && is_support(name, args.len())
 }
 
 /// The same of an operator.
@@ -39,7 +44,7 @@ pub fn is_operator(symbol: &str, operands: &[TypeKind]) -> bool {
         let own = types.remove(types.len() - 2);
         own == symbol && types.len() == operands.len() && types.iter().zip(operands).all(is_of)
     };
-    OPERATORS.split_whitespace().any(is_meant)
+    OPERATORS.split_whitespace().filter(|listed| listed.contains(symbol)).any(is_meant)
 }
 
 /// The same of a cast: those between figures.

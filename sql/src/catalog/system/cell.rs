@@ -6,7 +6,8 @@ pub use crate::types::Datum;
 pub use crate::types::builtin::*;
 pub use crate::types::{Repr, TypeKind};
 
-use crate::types::collation;
+use crate::catalog::facts::Fact;
+use crate::types::{TextContext, Type, collation, parse_text};
 
 /// Schema of the catalog's views.
 pub const PG_CATALOG: &str = "pg_catalog";
@@ -35,9 +36,9 @@ pub const DEFAULT_COLLATION: u32 = 100;
 pub const C_COLLATION: u32 = 950;
 /// OIDs of `pg_attrdef` begin here.
 pub const DEFAULT_OIDS: u32 = 0xa000_0000;
-/// OIDs of `pg_cast` begin here.
+/// OIDs of the casts of extensions begin here.
 pub const CAST_OIDS: u32 = 14_000;
-/// OIDs of aggregates begin here.
+/// OIDs of aggregates and functions in FROM that PostgreSQL does not have begin here.
 pub const AGGREGATE_OIDS: u32 = 11_000;
 /// Added to a view's OID for that of the rule that PostgreSQL makes of it.
 pub const RULE_OIDS: u32 = 0xc000_0000;
@@ -65,6 +66,23 @@ pub fn index_of_constraint(oid: u32) -> u32 {
 /// Whether an index is shown: all but the one that holds the rows of a table without primary key.
 pub fn visible(table: &TableDesc, index: &IndexDesc) -> bool {
     index.primary_key || table.indexes.first().is_none_or(|primary| primary.id != index.id)
+}
+
+/// Gives a row of a view the values that PostgreSQL's has, as far as they are known.
+pub(super) fn with_fact(view: &SystemView, mut row: Vec<Datum>, fact: Fact) -> Vec<Datum> {
+    let context = TextContext::default();
+    for (column, value) in fact.cells() {
+        let place = view
+            .columns
+            .iter()
+            .position(|(name, _)| *name == column)
+            .expect("the view has PostgreSQL's columns");
+        let read = |text: &str| {
+            parse_text(text, Type::new(view.columns[place].1), &context).expect("PostgreSQL wrote it")
+        };
+        row[place] = value.map_or(Datum::Null, read);
+    }
+    row
 }
 
 pub(super) fn oid(v: u32) -> Datum {

@@ -1,10 +1,12 @@
-//! `pg_aggregate`: what aggregates are made of. Built-in ones are not made of functions.
+//! `pg_aggregate`: what aggregates are made of. Built-in ones are not made of functions here, and show PostgreSQL's.
 
 use super::cell::*;
 use super::{CatalogSource, Row};
 use crate::catalog::aggregate::Transition;
+use crate::catalog::facts::listed;
 use crate::catalog::{AggregateDesc, FunctionRef};
 use crate::func::aggregate::all_aggregates;
+use crate::func::operator_oid;
 
 view! {
     PG_CATALOG "pg_aggregate" 2600 { "aggfnoid" Regproc, "aggkind" InternalChar, "aggnumdirectargs" Int2, "aggtransfn" Regproc, "aggfinalfn" Regproc, "aggcombinefn" Regproc, "aggserialfn" Regproc, "aggdeserialfn" Regproc, "aggmtransfn" Regproc, "aggminvtransfn" Regproc, "aggmfinalfn" Regproc, "aggfinalextra" Bool, "aggmfinalextra" Bool, "aggfinalmodify" InternalChar, "aggmfinalmodify" InternalChar, "aggsortop" Oid, "aggtranstype" Oid, "aggtransspace" Int4, "aggmtranstype" Oid, "aggmtransspace" Int4, "agginitval" Text, "aggminitval" Text }
@@ -42,6 +44,10 @@ fn defined(id: u32, aggregate: &AggregateDesc) -> Row {
     let mut row = plain(id, aggregate.kind(), aggregate.direct.unwrap_or(0));
     let first = |course: &Transition| course.first.as_deref().map_or(Datum::Null, text);
     let course = &aggregate.course;
+    let sorts = aggregate.sort_operator.as_ref().and_then(|operator| match operator {
+        FunctionRef::Defined(id) => Some(*id),
+        FunctionRef::BuiltIn(..) => operator.builtin().and_then(|own| operator_oid(own.symbol, own.args)),
+    });
     VIEW.set(
         &mut row,
         &[
@@ -50,7 +56,7 @@ fn defined(id: u32, aggregate: &AggregateDesc) -> Row {
             ("aggcombinefn", function(aggregate.combine.as_ref())),
             ("aggfinalextra", flag(course.is_extra)),
             ("aggfinalmodify", letter(course.modify)),
-            ("aggsortop", function(aggregate.sort_operator.as_ref())),
+            ("aggsortop", oid(sorts.unwrap_or(0))),
             ("aggtranstype", oid(course.state.kind.oid())),
             ("aggtransspace", int4(course.space)),
             ("agginitval", first(course)),
@@ -75,14 +81,11 @@ fn defined(id: u32, aggregate: &AggregateDesc) -> Row {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let built_in = all_aggregates().zip(AGGREGATE_OIDS..).map(|(function, id)| {
-        let kind = match function.direct {
-            _ if function.is_hypothetical() => b'h',
-            Some(_) => b'o',
-            None => b'n',
-        };
-        plain(id, kind, function.direct.unwrap_or(0))
-    });
+    let theirs = listed::aggregates().map(|fact| with_fact(&VIEW, VIEW.row(&[]), fact));
+    let own = all_aggregates()
+        .zip(AGGREGATE_OIDS..)
+        .filter(|(function, _)| listed::is_own(function.name, function.args));
+    let built_in = theirs.chain(own.map(|(_, id)| plain(id, b'n', 0)));
     let routines = source.routines();
     let users =
         routines.iter().filter_map(|desc| Some(defined(desc.id, desc.routine.as_ref()?.aggregate.as_ref()?)));

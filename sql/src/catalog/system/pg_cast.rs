@@ -3,6 +3,7 @@
 use super::cell::*;
 use super::{CatalogSource, Row};
 use crate::catalog::cast::Conversion;
+use crate::catalog::facts::listed;
 use crate::func::cast::{CastContext, CastMethod, all_casts};
 
 view! {
@@ -35,7 +36,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("castmethod", letter(method)),
         ]))
     });
-    all_casts()
+    let theirs = listed::casts().map(|fact| with_fact(&VIEW, VIEW.row(&[]), fact));
+    let of_extensions = all_casts()
+        .filter(|(from, to, _)| from.is_extension() || to.is_extension())
         .enumerate()
         .map(|(i, (from, to, cast))| {
             let method = if matches!(cast.method, CastMethod::Relabel) { b'b' } else { b'f' };
@@ -47,7 +50,6 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("castcontext", letter(context(cast.context))),
                 ("castmethod", letter(method)),
             ])
-        })
-        .chain(users)
-        .collect()
+        });
+    theirs.chain(of_extensions).chain(users).collect()
 }

@@ -1,25 +1,19 @@
 //! `pg_operator`: the builtin operators, and the users'.
 
+use std::sync::LazyLock;
+
 use super::cell::*;
 use super::{CatalogSource, Row};
+use crate::catalog::facts::listed;
 use crate::catalog::operator::{Relationship, partner};
-use crate::func::{Builtin, Comparison, all_functions, proc_oid};
+use crate::func::{Builtin, Comparison, operator_oid, own_operators, proc_oid};
 
 view! {
     PG_CATALOG "pg_operator" 2617 { "oid" Oid, "oprname" Name, "oprnamespace" Oid, "oprowner" Oid, "oprkind" InternalChar, "oprcanmerge" Bool, "oprcanhash" Bool, "oprleft" Oid, "oprright" Oid, "oprresult" Oid, "oprcom" Oid, "oprnegate" Oid, "oprcode" Regproc, "oprrest" Regproc, "oprjoin" Regproc }
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    // An operator's OID is its function's: both are one builtin.
-    let operators: Vec<(u32, &'static Builtin)> = all_functions()
-        .filter(|(_, b)| {
-            !b.symbol.is_empty() && !b.symbol.starts_with(|c: char| c.is_alphabetic()) && b.symbol != "[]"
-        })
-        .collect();
-    let oid_of = |other: Option<&'static Builtin>| {
-        let found = other.and_then(|o| operators.iter().find(|(_, b)| std::ptr::eq(*b, o)));
-        oid(found.map_or(0, |(id, _)| *id))
-    };
+    static BUILT_IN: LazyLock<Vec<Row>> = LazyLock::new(built_in);
     let defined = source.operators();
     let users = defined.iter().filter_map(|desc| {
         let operator = desc.operator.as_ref()?;
@@ -27,8 +21,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         let other = |relationship: Relationship| {
             let named = || {
                 let ((schema, symbol), operands) = operator.named(relationship)?;
-                let found = operators.iter().find(|(_, b)| b.symbol == symbol && b.args == operands);
-                found.filter(|_| *schema == PG_CATALOG_OID).map(|(id, _)| *id)
+                operator_oid(symbol, &operands).filter(|_| *schema == PG_CATALOG_OID)
             };
             oid(partner(&defined, desc, relationship).map(|other| other.id).or_else(named).unwrap_or(0))
         };
@@ -51,33 +44,39 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("oprjoin", estimator(&operator.join)),
         ]))
     });
-    operators
-        .iter()
-        .map(|(id, b)| {
-            let (left, right) = match b.args {
-                [right] => (0, right.oid()),
-                [left, right] => (left.oid(), right.oid()),
-                _ => (0, 0),
-            };
-            let equality = b.comparison() == Some(Comparison::Eq);
-            VIEW.row(&[
-                ("oid", oid(*id)),
-                ("oprname", name(b.symbol)),
-                ("oprnamespace", oid(PG_CATALOG_OID)),
-                ("oprowner", oid(OWNER)),
-                ("oprkind", letter(if left == 0 { b'l' } else { b'b' })),
-                ("oprcanmerge", flag(equality)),
-                ("oprcanhash", flag(equality)),
-                ("oprleft", oid(left)),
-                ("oprright", oid(right)),
-                ("oprresult", oid(b.result.oid())),
-                ("oprcom", oid_of(b.commutator())),
-                ("oprnegate", oid_of(b.negator())),
-                ("oprcode", oid(*id)),
-                ("oprrest", oid(0)),
-                ("oprjoin", oid(0)),
-            ])
-        })
-        .chain(users)
-        .collect()
+    BUILT_IN.iter().cloned().chain(users).collect()
+}
+
+fn built_in() -> Vec<Row> {
+    let place = VIEW.row(&[("oprnamespace", oid(PG_CATALOG_OID)), ("oprowner", oid(OWNER))]);
+    let theirs = listed::operators().map(|operator| with_fact(&VIEW, place.clone(), operator.fact));
+    let oid_of = |other: Option<&Builtin>| {
+        oid(other.and_then(|other| operator_oid(other.symbol, other.args)).unwrap_or(0))
+    };
+    let own = own_operators().map(|(id, b)| {
+        let (left, right) = match b.args {
+            [right] => (0, right.oid()),
+            [left, right] => (left.oid(), right.oid()),
+            _ => (0, 0),
+        };
+        let equality = b.comparison() == Some(Comparison::Eq);
+        VIEW.row(&[
+            ("oid", oid(id)),
+            ("oprname", name(b.symbol)),
+            ("oprnamespace", oid(PG_CATALOG_OID)),
+            ("oprowner", oid(OWNER)),
+            ("oprkind", letter(if left == 0 { b'l' } else { b'b' })),
+            ("oprcanmerge", flag(equality)),
+            ("oprcanhash", flag(equality)),
+            ("oprleft", oid(left)),
+            ("oprright", oid(right)),
+            ("oprresult", oid(b.result.oid())),
+            ("oprcom", oid_of(b.commutator())),
+            ("oprnegate", oid_of(b.negator())),
+            ("oprcode", oid(id)),
+            ("oprrest", oid(0)),
+            ("oprjoin", oid(0)),
+        ])
+    });
+    theirs.chain(own).collect()
 }

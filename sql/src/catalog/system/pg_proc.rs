@@ -1,9 +1,12 @@
 //! `pg_proc`: the builtin functions, aggregates and window functions, and the users' routines.
 
+use std::sync::LazyLock;
+
 use super::cell::*;
 use super::{CatalogSource, Row};
 use crate::catalog::RoutineDesc;
 use crate::catalog::dependency::Part;
+use crate::catalog::facts::listed::{self, is_own};
 use crate::catalog::routine::ArgMode;
 use crate::func::aggregate::all_aggregates;
 use crate::func::table::all_table_functions;
@@ -17,7 +20,34 @@ view! {
 const INTERNAL_LANGUAGE: u32 = 12;
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let functions = all_functions().map(|(id, f)| {
+    static BUILT_IN: LazyLock<Vec<Row>> = LazyLock::new(|| of_postgresql().chain(own()).collect());
+    let (routines, roles) = (source.routines(), source.roles());
+    let routines = routines.iter().filter_map(|desc| {
+        let mut row = routine(desc, desc.routine.as_ref()?);
+        VIEW.set(&mut row, &[("proacl", super::grants(&roles, desc, Part::Whole))]);
+        Some(row)
+    });
+    BUILT_IN.iter().cloned().chain(routines).collect()
+}
+
+/// They have PostgreSQL's rows but for their bodies, which are all internal here.
+fn of_postgresql() -> impl Iterator<Item = Row> {
+    listed::functions().map(|function| {
+        let row = VIEW.row(&[
+            ("pronamespace", oid(PG_CATALOG_OID)),
+            ("proowner", oid(OWNER)),
+            ("prolang", oid(INTERNAL_LANGUAGE)),
+            ("prosecdef", flag(false)),
+            ("pronargs", int2(function.args.len())),
+            ("prosrc", text(function.name)),
+        ]);
+        with_fact(&VIEW, row, function.fact)
+    })
+}
+
+/// Those of extensions, and Cairn's own.
+fn own() -> Vec<Row> {
+    let functions = all_functions().filter(|(_, f)| is_own(f.name, f.args)).map(|(id, f)| {
         let volatility = letter_of(f.volatility);
         let variadic = if f.variadic { f.args.last().map_or(0, |k| k.oid()) } else { 0 };
         let function = Function {
@@ -38,34 +68,31 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     });
     let aggregates = all_aggregates().map(|a| (a.name, b'a', a.args, a.result));
     let windows = all_window_functions().map(|w| (w.name, b'w', w.args, w.result));
-    let aggregates =
-        aggregates.chain(windows).zip(AGGREGATE_OIDS..).map(|((name, kind, args, result), id)| {
+    let aggregates = aggregates.chain(windows).zip(AGGREGATE_OIDS..);
+    let aggregates = aggregates.filter(|((name, _, args, _), _)| is_own(name, args)).map(
+        |((name, kind, args, result), id)| {
             let (args, result) = (oids(args), result.oid());
             Function { name, kind, args, result, strict: false, volatility: b'i', variadic: 0 }.row(id)
-        });
+        },
+    );
     let first_set = AGGREGATE_OIDS + (all_aggregates().count() + all_window_functions().count()) as u32;
-    let sets = all_table_functions().zip(first_set..).map(|(f, id)| {
-        let result = if let [(_, only)] = f.columns { only.oid() } else { TypeKind::Record.oid() };
-        let function = Function {
-            name: f.name,
-            kind: b'f',
-            args: oids(f.args),
-            result,
-            strict: true,
-            volatility: b's',
-            variadic: 0,
-        };
-        let mut row = function.row(id);
-        VIEW.set(&mut row, &[("proretset", flag(true)), ("prorows", float4(1000.0))]);
-        row
-    });
-    let (routines, roles) = (source.routines(), source.roles());
-    let routines = routines.iter().filter_map(|desc| {
-        let mut row = routine(desc, desc.routine.as_ref()?);
-        VIEW.set(&mut row, &[("proacl", super::grants(&roles, desc, Part::Whole))]);
-        Some(row)
-    });
-    functions.chain(support).chain(aggregates).chain(sets).chain(routines).collect()
+    let sets =
+        all_table_functions().zip(first_set..).filter(|(f, _)| is_own(f.name, f.args)).map(|(f, id)| {
+            let result = if let [(_, only)] = f.columns { only.oid() } else { TypeKind::Record.oid() };
+            let function = Function {
+                name: f.name,
+                kind: b'f',
+                args: oids(f.args),
+                result,
+                strict: true,
+                volatility: b's',
+                variadic: 0,
+            };
+            let mut row = function.row(id);
+            VIEW.set(&mut row, &[("proretset", flag(true)), ("prorows", float4(1000.0))]);
+            row
+        });
+    functions.chain(support).chain(aggregates).chain(sets).collect()
 }
 
 /// A user's routine.

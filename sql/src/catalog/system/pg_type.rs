@@ -1,11 +1,14 @@
 //! `pg_type`: types.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use super::cell::*;
 use super::definition::expression;
 use super::{CatalogSource, Row};
-use crate::catalog::{RelationKind, TypeForm};
+use crate::catalog::{RelationKind, TypeForm, facts};
 use crate::func::proc_oid;
-use crate::func::support::{self, Use};
+use crate::func::support::{CONVERSIONS, STEMS};
 use crate::types::array::delimiter;
 use crate::types::builtin::TYPES;
 use crate::types::domain::array_over;
@@ -25,8 +28,6 @@ struct Entry<'a> {
     class: u8,
     /// `typrelid`
     relation: u32,
-    /// Names of its functions.
-    support: &'a dyn Fn(Use) -> Option<String>,
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
@@ -45,40 +46,23 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 _ => b'b',
             },
             relation: 0,
-            support: &|purpose| support::name_of(info, purpose),
         }));
     }
     for ty in source.types() {
         let (Some(kind), Some(definition)) = (ty.type_kind(), &ty.definition) else { continue };
-        let entry = Entry {
-            kind,
-            name: &ty.name,
-            schema: ty.schema,
-            owner: ty.owner,
-            class: b'b',
-            relation: 0,
-            support: &|_| None,
-        };
-        let users = |stem: &'static str| move |purpose| support::name_for(stem, purpose);
+        let entry =
+            Entry { kind, name: &ty.name, schema: ty.schema, owner: ty.owner, class: b'b', relation: 0 };
         match &definition.form {
-            TypeForm::Enum(_) => rows.push(row(&Entry { class: b'e', support: &users("enum"), ..entry })),
-            TypeForm::Range { .. } => {
-                rows.push(row(&Entry { class: b'r', support: &users("range"), ..entry }))
-            }
+            TypeForm::Enum(_) => rows.push(row(&Entry { class: b'e', ..entry })),
+            TypeForm::Range { .. } => rows.push(row(&Entry { class: b'r', ..entry })),
             TypeForm::Multirange(_) => {
-                rows.push(row(&Entry { class: b'm', support: &users("multirange"), ..entry }));
+                rows.push(row(&Entry { class: b'm', ..entry }));
             }
             TypeForm::Composite(_) => {
-                rows.push(row(&Entry { class: b'c', relation: ty.id, support: &users("record"), ..entry }));
+                rows.push(row(&Entry { class: b'c', relation: ty.id, ..entry }));
             }
             TypeForm::Domain(domain) => {
-                let support = |purpose| match purpose {
-                    Use::Input => Some("domain_in".to_owned()),
-                    Use::Receive => Some("domain_recv".to_owned()),
-                    Use::Output | Use::Send => support::name_of(kind.info(), purpose),
-                    _ => None,
-                };
-                let mut of_domain = row(&Entry { class: b'd', support: &support, ..entry });
+                let mut of_domain = row(&Entry { class: b'd', ..entry });
                 let default = domain
                     .default
                     .as_ref()
@@ -87,6 +71,10 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                     &mut of_domain,
                     &[
                         ("oid", oid(ty.id)),
+                        ("typinput", function("domain_in")),
+                        ("typreceive", function("domain_recv")),
+                        ("typmodin", oid(0)),
+                        ("typmodout", oid(0)),
                         ("typsubscript", oid(0)),
                         ("typelem", oid(0)),
                         ("typarray", oid(kind.array().map_or(0, |_| array_over(ty.id)))),
@@ -101,8 +89,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 rows.push(of_domain);
                 if let Some(array) = kind.array() {
                     let name = format!("_{}", ty.name);
-                    let support = |purpose| support::name_of(TypeKind::TextArray.info(), purpose);
-                    let mut of_array = row(&Entry { kind: array, name: &name, support: &support, ..entry });
+                    let mut of_array = row(&Entry { kind: array, name: &name, ..entry });
                     let collation = collation_of(domain.collation.as_deref(), kind);
                     let own = [
                         ("oid", oid(array_over(ty.id))),
@@ -117,8 +104,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         }
         if let Some(array) = kind.array() {
             let name = format!("_{}", ty.name);
-            let support = |purpose| support::name_of(TypeKind::TextArray.info(), purpose);
-            rows.push(row(&Entry { kind: array, name: &name, support: &support, ..entry }));
+            rows.push(row(&Entry { kind: array, name: &name, ..entry }));
         }
     }
     for table in source.relations().iter().filter(|table| table.kind != RelationKind::Sequence) {
@@ -129,13 +115,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             owner: table.owner,
             class: b'c',
             relation: table.id,
-            support: &|purpose| support::name_for("record", purpose),
         };
         rows.push(row(&entry));
         rows.extend(table.row_type().array().map(|array| {
             let name = format!("_{}", table.name);
-            let support = |purpose| support::name_of(TypeKind::TextArray.info(), purpose);
-            row(&Entry { kind: array, name: &name, class: b'b', relation: 0, support: &support, ..entry })
+            row(&Entry { kind: array, name: &name, class: b'b', relation: 0, ..entry })
         }));
     }
     rows.sort_by_key(|r| r[0].as_i64());
@@ -145,12 +129,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 fn row(entry: &Entry<'_>) -> Row {
     let Entry { kind, .. } = *entry;
     let info = kind.info();
-    let support = |purpose| oid((entry.support)(purpose).and_then(|name| proc_oid(&name)).unwrap_or(0));
-    let subscript = match kind {
-        TypeKind::Name => Some("raw_array_subscript_handler"),
-        _ => kind.is_array().then_some("array_subscript_handler"),
-    };
-    VIEW.row(&[
+    let mut row = VIEW.row(&[
         ("oid", oid(kind.oid())),
         ("typname", name(entry.name)),
         ("typnamespace", oid(entry.schema)),
@@ -163,16 +142,8 @@ fn row(entry: &Entry<'_>) -> Row {
         ("typisdefined", flag(true)),
         ("typdelim", letter(delimiter(kind.element().unwrap_or(kind)))),
         ("typrelid", oid(entry.relation)),
-        ("typsubscript", oid(subscript.and_then(proc_oid).unwrap_or(0))),
         ("typelem", oid(element(kind))),
         ("typarray", oid(kind.array().map_or(0, TypeKind::oid))),
-        ("typinput", support(Use::Input)),
-        ("typoutput", support(Use::Output)),
-        ("typreceive", support(Use::Receive)),
-        ("typsend", support(Use::Send)),
-        ("typmodin", support(Use::ModifierInput)),
-        ("typmodout", support(Use::ModifierOutput)),
-        ("typanalyze", oid(0)),
         ("typalign", letter(alignment(kind))),
         ("typstorage", letter(natural_storage(kind))),
         ("typnotnull", flag(false)),
@@ -180,7 +151,44 @@ fn row(entry: &Entry<'_>) -> Row {
         ("typtypmod", int4(-1)),
         ("typndims", int4(0)),
         ("typcollation", oid(collation(kind))),
-    ])
+    ]);
+    VIEW.set(&mut row, functions(kind));
+    row
+}
+
+/// Stands for all enums, which have no built-in type to go by.
+const ENUMS: u32 = 0;
+
+type Functions = Vec<(&'static str, Datum)>;
+
+/// The columns that name a type's functions.
+fn functions(kind: TypeKind) -> &'static [(&'static str, Datum)] {
+    static BY_TYPE: LazyLock<BTreeMap<u32, Functions>> = LazyLock::new(|| {
+        let of_type = |fact: &facts::Fact| -> Functions {
+            // Behind its OID and its name.
+            fact.cells().skip(2).map(|(column, _)| (column, oid(fact.oid(column)))).collect()
+        };
+        let mut all: BTreeMap<u32, Functions> =
+            facts::TYPES.iter().map(|(id, fact)| (*id, of_type(fact))).collect();
+        for (kind, stem) in STEMS.into_iter().chain([(TypeKind::AnyEnum, "enum_")]) {
+            let own = CONVERSIONS.map(|(column, end)| (column, function(&format!("{stem}{end}"))));
+            let none = ["typsubscript", "typanalyze", "typmodin", "typmodout"].map(|column| (column, oid(0)));
+            all.insert(if kind.is_extension() { kind.oid() } else { ENUMS }, [own, none].concat());
+        }
+        all
+    });
+    let like = || match kind.repr() {
+        Repr::Enum => ENUMS,
+        Repr::Range => TypeKind::Int4Range.oid(),
+        Repr::Multirange => TypeKind::Int4Multirange.oid(),
+        Repr::Record => TypeKind::Record.oid(),
+        _ => TypeKind::TextArray.oid(),
+    };
+    BY_TYPE.get(&kind.oid()).unwrap_or_else(|| &BY_TYPE[&like()])
+}
+
+fn function(name: &str) -> Datum {
+    oid(proc_oid(name).unwrap_or(0))
 }
 
 /// `typelem`; names give single characters, too.
