@@ -24,7 +24,7 @@ enum Command {
     Sim(command::sim::Arguments),
     /// Runs a cluster of nodes so, with a network that cuts and loses.
     Cluster(command::cluster::Arguments),
-    /// Runs a cluster of real processes under faults, with workloads and an open-loop probe.
+    /// Runs a cluster of real processes under faults, with workloads and a probe.
     Real(command::real::Arguments),
     /// Runs one node of such a cluster, which takes orders on standard input.
     #[command(hide = true)]

@@ -38,10 +38,10 @@ pub struct Arguments {
     /// What faults and statements are chosen by.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// No clients but the open-loop probe, and every fault at a leaseholder: a measurement.
+    /// No clients but the probe, and every fault at a leaseholder: a measurement.
     #[arg(long)]
     probe_only: bool,
-    /// Between two writes of the probe through a node.
+    /// Between two statements of the probe through a node.
     #[arg(long, default_value_t = 5)]
     probe_ms: u64,
     /// The longest time without an acknowledged write that is allowed.

@@ -193,7 +193,7 @@ impl Nemesis<'_> {
         (0..self.cluster.places().len()).filter(|node| *node != victim).collect()
     }
 
-    /// Waits until a write through each node is acknowledged.
+    /// Waits until each lane is answered through each node.
     async fn all_answer(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + RECOVERY;
         for node in 0..self.cluster.places().len() {
@@ -206,7 +206,7 @@ impl Nemesis<'_> {
                 if Instant::now() > deadline {
                     let statuses = self.cluster.statuses().await;
                     return Err(format!(
-                        "no write through node {} is acknowledged within {RECOVERY:?}: {statuses:?}",
+                        "not every lane is answered through node {} within {RECOVERY:?}: {statuses:?}",
                         node + 1
                     ));
                 }

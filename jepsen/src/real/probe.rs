@@ -1,9 +1,11 @@
-//! An open-loop client: writes at a fixed rate through every node, whatever is answered and when. What it was
-//! answered measures outages; what it finds at the end shows that no acknowledged write is lost and none is
-//! there twice.
+//! A client that asks at a fixed rate through every node. What it was answered measures outages; what it finds at the end shows that
+//! no acknowledged write is lost and none is there twice.
 //!
 //! Its tables have no key, so that a write that took effect twice shows. Each is one crew's. In other crews it has no rows: it reads a
-//! key of each, which nobody writes. Every table that it writes or reads is a *lane*, whose outages are measured by themselves.
+//! key of each, which nobody writes. And it changes one row through all nodes, so that those that fail have locks in others' way.
+//!
+//! Each of these is a *lane*, whose outages are measured by themselves, on a connection of its own to each node. Nothing is sent
+//! before the last answer has come: what would queue up during a fault can keep a busy machine from catching up long after it is over.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,37 +29,43 @@ use super::timeline::Timeline;
 /// When something was answered through one node, for each lane, in order.
 pub type Answers = Vec<Vec<Duration>>;
 
-/// What a probe asks for, in turns.
-#[derive(Clone, Debug)]
-pub struct Lanes {
-    /// Its own tables: the first lies with the catalog, each other one is led by another node at first.
-    pub written: usize,
-    /// Tables behind whose last row it reads.
-    pub read: Vec<&'static str>,
+/// What a probe asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// Rows in one of its own tables: the first lies with the catalog, each other one is led by another node at first.
+    Writes(usize),
+    /// A row in the first, behind a change of the row that all change.
+    Contends,
+    /// What is behind the last row of a table.
+    Reads(&'static str),
 }
 
-impl Lanes {
-    /// Creates the tables.
-    pub async fn set_up(&self, connection: &mut Connection) -> Result<(), Failure> {
-        for lane in 0..self.written {
-            connection.run(&format!("CREATE TABLE {} (k bigint NOT NULL)", table(lane))).await?;
-            if lane > 0 {
-                ranges::lead_apart(connection, &table(lane), lane).await?;
+impl Lane {
+    /// Creates what it needs.
+    pub async fn set_up(self, connection: &mut Connection) -> Result<(), Failure> {
+        match self {
+            Lane::Writes(own) => {
+                connection.run(&format!("CREATE TABLE {} (k bigint NOT NULL)", table(own))).await?;
+                if own > 0 {
+                    ranges::lead_apart(connection, &table(own), own).await?;
+                }
             }
+            Lane::Contends => {
+                connection.run("CREATE TABLE probe_hot (k int PRIMARY KEY, n bigint NOT NULL)").await?;
+                connection.run("INSERT INTO probe_hot VALUES (1, 0)").await?;
+            }
+            Lane::Reads(_) => {}
         }
         Ok(())
     }
 }
 
-fn table(lane: usize) -> String {
-    format!("probe_{lane}")
+fn table(own: usize) -> String {
+    format!("probe_{own}")
 }
 
-/// Connections to each node: an answer that is late delays only what is behind it on its connection.
-const CONNECTIONS: usize = 8;
-
-/// An answer that comes later is none.
-const DEADLINE: Duration = Duration::from_secs(3);
+/// The timeline tells of an answer that comes later.
+const SLOW: Duration = Duration::from_secs(1);
 
 /// A node that does not accept a connection within this is tried again.
 const CONNECT: Duration = Duration::from_secs(1);
@@ -73,10 +81,10 @@ pub struct Probe {
 
 struct Shared {
     timeline: Arc<Timeline>,
-    lanes: Lanes,
+    lanes: Vec<Lane>,
     writes: Mutex<Writes>,
-    /// Answers of each node.
-    answered: Vec<watch::Sender<u64>>,
+    /// How many answers there were through each node, in each lane.
+    answered: Vec<watch::Sender<Vec<u64>>>,
 }
 
 /// What was written; a key is an index of `outcomes`.
@@ -94,38 +102,36 @@ struct Writes {
 pub struct Tally {
     /// Writes acknowledged.
     pub acknowledged: usize,
-    /// Certainly without effect, most of them because there was no connection.
+    /// Certainly without effect.
     pub failed: usize,
     /// Whose outcome the client was not told.
     pub unknown: usize,
 }
 
 impl Probe {
-    /// Writes in one lane, and reads in one, through each of `nodes` every `period`.
-    pub fn start(nodes: &[SocketAddr], lanes: Lanes, period: Duration, timeline: Arc<Timeline>) -> Probe {
-        let answers = vec![vec![Vec::new(); lanes.written + lanes.read.len()]; nodes.len()];
+    /// Asks in one lane through each of `nodes` every `period`.
+    pub fn start(nodes: &[SocketAddr], lanes: Vec<Lane>, period: Duration, timeline: Arc<Timeline>) -> Probe {
         let shared = Arc::new(Shared {
             timeline,
+            writes: Mutex::new(Writes { answers: vec![vec![Vec::new(); lanes.len()]; nodes.len()], ..Writes::default() }),
+            answered: nodes.iter().map(|_| watch::Sender::new(vec![0; lanes.len()])).collect(),
             lanes,
-            writes: Mutex::new(Writes { answers, ..Writes::default() }),
-            answered: nodes.iter().map(|_| watch::Sender::new(0)).collect(),
         });
         let mut tasks = JoinSet::new();
-        for (node, address) in nodes.iter().enumerate() {
-            let slots: Arc<[Slot]> = (0..CONNECTIONS).map(|_| Slot::default()).collect();
-            for slot in 0..CONNECTIONS {
-                tasks.spawn(keep_connected(*address, Arc::clone(&slots), slot));
+        for node in nodes.iter().copied().enumerate() {
+            for lane in 0..shared.lanes.len() {
+                tasks.spawn(ask(Arc::clone(&shared), node, lane, period * shared.lanes.len() as u32));
             }
-            tasks.spawn(pump(Arc::clone(&shared), node, slots, period));
         }
         Probe { shared, tasks }
     }
 
-    /// Completes when a write through a node is acknowledged that has not been so yet.
+    /// Completes when there has been another answer through a node in every lane.
     pub async fn acknowledged(&self, node: usize) {
         let mut answers = self.shared.answered[node].subscribe();
-        answers.mark_unchanged();
-        answers.changed().await.expect("the sender lives as long as this");
+        let before = answers.borrow().clone();
+        let all = answers.wait_for(|counts| counts.iter().zip(&before).all(|(now, before)| now > before));
+        all.await.expect("the sender lives as long as this");
     }
 
     /// Ends it; when it was answered through each node.
@@ -138,8 +144,11 @@ impl Probe {
 
     /// Compares the tables with what was acknowledged.
     pub async fn check(&self, connection: &mut Connection) -> Result<Tally, String> {
-        let all: Vec<String> =
-            (0..self.shared.lanes.written).map(|lane| format!("SELECT k FROM {}", table(lane))).collect();
+        let select = |lane: &Lane| match lane {
+            Lane::Writes(own) => Some(format!("SELECT k FROM {}", table(*own))),
+            Lane::Contends | Lane::Reads(_) => None,
+        };
+        let all: Vec<String> = self.shared.lanes.iter().filter_map(select).collect();
         let rows = connection.run(&all.join(" UNION ALL ")).await;
         let (rows, _) = rows.map_err(|failure| format!("the tables cannot be read: {failure}"))?;
         let mut found: BTreeMap<usize, u32> = BTreeMap::new();
@@ -184,71 +193,69 @@ fn compare(writes: &Writes, found: &BTreeMap<usize, u32>) -> Result<Tally, Strin
     }
 }
 
-/// A connection, while there is one.
-type Slot = Mutex<Option<Arc<Client>>>;
-
-async fn keep_connected(address: SocketAddr, slots: Arc<[Slot]>, slot: usize) {
+/// Asks in a lane through a node every `period`, or as soon as the last answer is there.
+async fn ask(shared: Arc<Shared>, (node, address): (usize, SocketAddr), lane: usize, period: Duration) {
+    let mut due = interval(period);
+    due.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         if let Ok(Ok((client, connection))) = timeout(CONNECT, cluster::connect(address)).await {
-            *slots[slot].lock() = Some(Arc::new(client));
+            let asks = async {
+                loop {
+                    due.tick().await;
+                    shared.ask_once(&client, node, lane).await;
+                }
+            };
             // Until it breaks, which is what a fault does.
-            drop(connection.await);
-            *slots[slot].lock() = None;
+            tokio::select! {
+                _ = connection => {}
+                () = asks => {}
+            }
         }
         sleep(PAUSE).await;
     }
 }
 
-async fn pump(shared: Arc<Shared>, node: usize, slots: Arc<[Slot]>, period: Duration) {
-    let mut due = interval(period);
-    // The rate holds also when this task was late.
-    due.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let mut sent = JoinSet::new();
-    for turn in 0_usize.. {
-        due.tick().await;
-        while sent.try_join_next().is_some() {}
-        let client = slots[turn % CONNECTIONS].lock().clone();
-        let mut writes = shared.writes.lock();
-        let key = writes.outcomes.len();
-        // Not sent is not written.
-        let Some(client) = client else {
-            writes.outcomes.push(Outcome::Aborted);
-            continue;
+impl Shared {
+    async fn ask_once(&self, client: &Client, node: usize, lane: usize) {
+        let began = self.timeline.now();
+        let outcome = match self.lanes[lane] {
+            Lane::Writes(own) => self.write(client, node, "", own).await,
+            Lane::Contends => self.write(client, node, "UPDATE probe_hot SET n = n + 1 WHERE k = 1; ", 0).await,
+            Lane::Reads(table) => {
+                let sql = format!("SELECT k FROM {table} WHERE k = {}", i64::MAX);
+                client.simple_query(&sql).await.map(drop).map_err(|error| connection::failure(&error, &sql, false))
+            }
         };
-        writes.outcomes.push(Outcome::Unknown);
-        drop(writes);
-        sent.spawn(write(Arc::clone(&shared), (node, turn % shared.lanes.written), Arc::clone(&client), key));
-        if let Some(lane) = turn.checked_rem(shared.lanes.read.len()) {
-            sent.spawn(read(Arc::clone(&shared), (node, lane), client));
+        let now = self.timeline.now();
+        if outcome.is_ok() {
+            self.writes.lock().answers[node][lane].push(now);
+            self.answered[node].send_modify(|counts| counts[lane] += 1);
+        }
+        if now - began > SLOW {
+            let outcome = outcome.map_or_else(|failure| failure.to_string(), |()| "done".into());
+            let (lane, took) = (self.lanes[lane], (now - began).as_millis());
+            self.timeline.note(&format!("{lane:?} through node {} took {took} ms: {outcome}", node + 1));
         }
     }
-}
 
-async fn read(shared: Arc<Shared>, (node, lane): (usize, usize), client: Arc<Client>) {
-    let sql = format!("SELECT k FROM {} WHERE k = {}", shared.lanes.read[lane], i64::MAX);
-    if let Ok(Ok(_)) = timeout(DEADLINE, client.simple_query(&sql)).await {
-        let mut writes = shared.writes.lock();
-        writes.answers[node][shared.lanes.written + lane].push(shared.timeline.now());
-    }
-}
-
-async fn write(shared: Arc<Shared>, (node, lane): (usize, usize), client: Arc<Client>, key: usize) {
-    let sql = format!("INSERT INTO {} VALUES ({key})", table(lane));
-    let Ok(answer) = timeout(DEADLINE, client.simple_query(&sql)).await else { return };
-    let failure = answer.err().map(|error| connection::failure(&error, &sql, false));
-    drop(client);
-    let mut writes = shared.writes.lock();
-    match failure {
-        None => {
-            writes.outcomes[key] = Outcome::Committed;
-            // Under the lock, so that they stand in order.
-            writes.answers[node][lane].push(shared.timeline.now());
-            drop(writes);
-            shared.answered[node].send_modify(|count| *count += 1);
+    /// Writes a new key into one of its `own` tables, in a transaction that does something `before`.
+    async fn write(&self, client: &Client, node: usize, before: &str, own: usize) -> Result<(), Failure> {
+        let key = {
+            let mut writes = self.writes.lock();
+            writes.outcomes.push(Outcome::Unknown);
+            writes.outcomes.len() - 1
+        };
+        let sql = format!("{before}INSERT INTO {} VALUES ({key})", table(own));
+        let answer = client.simple_query(&sql).await;
+        let outcome = answer.map(drop).map_err(|error| connection::failure(&error, &sql, false));
+        let mut writes = self.writes.lock();
+        match &outcome {
+            Ok(()) => writes.outcomes[key] = Outcome::Committed,
+            Err(Failure::Retry(_)) => writes.outcomes[key] = Outcome::Aborted,
+            Err(Failure::Unknown(_)) => {}
+            Err(other) => writes.broken.push(format!("write {key} through node {}: {other}", node + 1)),
         }
-        Some(Failure::Retry(_)) => writes.outcomes[key] = Outcome::Aborted,
-        Some(Failure::Unknown(_)) => {}
-        Some(other) => writes.broken.push(format!("write {key} through node {}: {other}", node + 1)),
+        outcome
     }
 }
 

@@ -19,7 +19,7 @@ use super::cluster::{Cluster, RECOVERY};
 use super::connection::Connection;
 use super::fault::{Incident, Kind, Plant};
 use super::nemesis::Nemesis;
-use super::probe::{Answers, Lanes, Probe};
+use super::probe::{Answers, Lane, Probe};
 use super::ranges::Splitter;
 use super::timeline::{self, Timeline};
 
@@ -40,7 +40,7 @@ pub struct Plan {
     pub plant: Option<Plant>,
     /// What is chosen follows from it; what the machine does with it does not.
     pub seed: u64,
-    /// Between two writes of the probe through one node.
+    /// Between two statements of the probe through one node.
     pub probe_period: Duration,
     /// The longest gap allowed.
     pub longest_gap: Option<Duration>,
@@ -148,19 +148,22 @@ pub async fn run(plan: &Plan) -> Result<Report, String> {
     Ok(report)
 }
 
-/// One for each crew that there will be.
-fn lanes(plan: &Plan) -> Lanes {
-    if !plan.apart {
-        return Lanes { written: 1, read: Vec::new() };
+/// One for each crew that there will be, and one for a row that all change.
+fn lanes(plan: &Plan) -> Vec<Lane> {
+    let mut lanes = vec![Lane::Writes(0), Lane::Contends];
+    if plan.apart {
+        let reads = |(Place::Rows(table, _) | Place::Index(table, _)): Place| Lane::Reads(table);
+        lanes.extend((1..plan.nodes).map(Lane::Writes));
+        lanes.extend(workload::places(&plan.workloads).0.into_iter().map(reads));
     }
-    let table = |(Place::Rows(table, _) | Place::Index(table, _)): Place| table;
-    Lanes { written: plan.nodes, read: workload::places(&plan.workloads).0.into_iter().map(table).collect() }
+    lanes
 }
 
-async fn set_up(plan: &Plan, lanes: &Lanes, node: SocketAddr) -> Result<(), String> {
+async fn set_up(plan: &Plan, lanes: &[Lane], node: SocketAddr) -> Result<(), String> {
     let mut connection = Connection::open(node).await?;
-    let created = lanes.set_up(&mut connection).await;
-    created.map_err(|failure| format!("the probe's tables: {failure}"))?;
+    for lane in lanes {
+        lane.set_up(&mut connection).await.map_err(|failure| format!("the probe's tables: {failure}"))?;
+    }
     if plan.workloads.is_empty() {
         return Ok(());
     }
