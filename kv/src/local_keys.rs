@@ -26,6 +26,7 @@ const RANGE_DESCRIPTOR: u8 = b'd';
 const THRESHOLDS: u8 = b't';
 const TXN_RECORD: u8 = b'r';
 const COMMIT_MARKER: u8 = b'm';
+const EXPULSION: u8 = b'x';
 
 /// Key of the store's format, the first thing written and the first thing read. It has no layout
 /// version of its own: every future layout keeps it.
@@ -148,12 +149,34 @@ pub fn parse_txn_record(key: &[u8]) -> Result<(Bytes, TxnId)> {
     Ok((Bytes::copy_from_slice(&anchor), txn_id))
 }
 
-/// The user key that a transaction's record or marker belongs to.
+/// The user key that a transaction's record or marker, or an expulsion, belongs to.
 pub fn anchor(key: &[u8]) -> Result<Bytes> {
-    if is_commit_marker(key) {
-        return Ok(parse_commit_marker(key)?.0);
-    }
-    Ok(parse_txn_record(key)?.0)
+    let bad = || Error::Corruption(format!("local: no anchor in the key {}", escape(key)));
+    let [LAYOUT, COMMIT_MARKER | TXN_RECORD | EXPULSION, rest @ ..] = key else { return Err(bad()) };
+    Ok(Bytes::copy_from_slice(&take_bytes(&mut &*rest)?.ok_or_else(bad)?))
+}
+
+/// Key of the mark that the leaseholder of the keys from `anchor` on has ended the transactions of a node.
+pub fn expulsion(anchor: &[u8], node: u64) -> Bytes {
+    let mut key = vec![LAYOUT, EXPULSION];
+    put_bytes(&mut key, anchor, Direction::Asc);
+    key.extend_from_slice(&node.to_be_bytes());
+    key.into()
+}
+
+/// Prefix of all expulsions.
+pub fn expulsions() -> Bytes {
+    Bytes::from_static(&[LAYOUT, EXPULSION])
+}
+
+/// Value of a key made by [`expulsion`]: the incarnation of the node's gateway, which is when that began.
+pub fn expulsion_value(incarnation: Timestamp) -> Bytes {
+    timestamp_value(incarnation)
+}
+
+/// Reads a value made by [`expulsion_value`].
+pub fn parse_expulsion_value(value: &[u8]) -> Result<Timestamp> {
+    parse_timestamp_value(value, "expulsion")
 }
 
 /// Key of the marker that a one-range commit leaves for resends (R7).
@@ -181,10 +204,9 @@ pub fn commit_markers() -> Bytes {
     Bytes::from_static(&[LAYOUT, COMMIT_MARKER])
 }
 
-/// Where the records, and where the markers, of the transactions whose anchors are in `[start, end)` stand; an empty
-/// `end` is no bound.
-pub fn anchored_in(start: &[u8], end: &[u8]) -> [(Bytes, Bytes); 2] {
-    [COMMIT_MARKER, TXN_RECORD].map(|kind| {
+/// Where the markers, the records and the expulsions stand whose anchors are in `[start, end)`; an empty `end` is no bound.
+pub fn anchored_in(start: &[u8], end: &[u8]) -> [(Bytes, Bytes); 3] {
+    [COMMIT_MARKER, TXN_RECORD, EXPULSION].map(|kind| {
         let bound = |anchor: &[u8]| {
             let mut key = vec![LAYOUT, kind];
             put_bytes(&mut key, anchor, Direction::Asc);
@@ -197,17 +219,23 @@ pub fn anchored_in(start: &[u8], end: &[u8]) -> [(Bytes, Bytes); 2] {
 
 /// Value of a commit marker.
 pub fn commit_marker_value(commit_ts: Timestamp) -> Bytes {
-    let mut value = Vec::with_capacity(9);
-    value.push(VALUE_FORMAT);
-    value.extend_from_slice(&commit_ts.0.to_be_bytes());
-    value.into()
+    timestamp_value(commit_ts)
 }
 
 /// The commit timestamp in a commit marker.
 pub fn parse_commit_marker_value(value: &[u8]) -> Result<Timestamp> {
-    let ts = body(value, "commit marker")?
-        .try_into()
-        .map_err(|_| Error::Corruption("local: bad commit marker".into()))?;
+    parse_timestamp_value(value, "commit marker")
+}
+
+fn timestamp_value(ts: Timestamp) -> Bytes {
+    let mut value = Vec::with_capacity(9);
+    value.push(VALUE_FORMAT);
+    value.extend_from_slice(&ts.0.to_be_bytes());
+    value.into()
+}
+
+fn parse_timestamp_value(value: &[u8], what: &str) -> Result<Timestamp> {
+    let ts = body(value, what)?.try_into().map_err(|_| Error::Corruption(format!("local: bad {what}")))?;
     Ok(Timestamp(u64::from_be_bytes(ts)))
 }
 

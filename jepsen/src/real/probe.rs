@@ -113,7 +113,10 @@ impl Probe {
     pub fn start(nodes: &[SocketAddr], lanes: Vec<Lane>, period: Duration, timeline: Arc<Timeline>) -> Probe {
         let shared = Arc::new(Shared {
             timeline,
-            writes: Mutex::new(Writes { answers: vec![vec![Vec::new(); lanes.len()]; nodes.len()], ..Writes::default() }),
+            writes: Mutex::new(Writes {
+                answers: vec![vec![Vec::new(); lanes.len()]; nodes.len()],
+                ..Writes::default()
+            }),
             answered: nodes.iter().map(|_| watch::Sender::new(vec![0; lanes.len()])).collect(),
             lanes,
         });
@@ -220,10 +223,16 @@ impl Shared {
         let began = self.timeline.now();
         let outcome = match self.lanes[lane] {
             Lane::Writes(own) => self.write(client, node, "", own).await,
-            Lane::Contends => self.write(client, node, "UPDATE probe_hot SET n = n + 1 WHERE k = 1; ", 0).await,
+            Lane::Contends => {
+                self.write(client, node, "UPDATE probe_hot SET n = n + 1 WHERE k = 1; ", 0).await
+            }
             Lane::Reads(table) => {
                 let sql = format!("SELECT k FROM {table} WHERE k = {}", i64::MAX);
-                client.simple_query(&sql).await.map(drop).map_err(|error| connection::failure(&error, &sql, false))
+                client
+                    .simple_query(&sql)
+                    .await
+                    .map(drop)
+                    .map_err(|error| connection::failure(&error, &sql, false))
             }
         };
         let now = self.timeline.now();

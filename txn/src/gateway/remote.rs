@@ -164,7 +164,8 @@ impl RemoteLeaseholder {
             contacts: Mutex::default(),
             watch: Mutex::default(),
             announcements: AtomicU64::new(0),
-            announced: Mutex::new((0, 1)),
+            // On a cluster it differs from all that can be. So a leaseholder hears of this life, and ends what the last one has left.
+            announced: Mutex::new((0, u64::from(store.is_alone()))),
             sessions: Mutex::default(),
             gc_threshold: AtomicU64::new(0),
             follower_reads: AtomicU64::new(0),

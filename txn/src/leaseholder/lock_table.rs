@@ -276,6 +276,17 @@ impl LockTable {
         between.any(|entry| entry.holders.iter().any(|hold| hold.who.owner != owner))
     }
 
+    /// Whether a transaction of another node waits for a row that one of `node` holds.
+    pub fn is_awaited(&self, node: NodeId) -> bool {
+        let inner = self.inner.lock();
+        let keys: BTreeSet<&Bytes> = inner.waiting.keys.values().map(|(key, _)| key).collect();
+        keys.into_iter().filter_map(|key| inner.find(key, KeyHash::of(key))).any(|entry| {
+            !entry.is_object
+                && entry.holders.iter().any(|hold| hold.who.node == node)
+                && entry.queue.iter().any(|request| request.who.node != node)
+        })
+    }
+
     /// Lets go of one lock and wakes who may have it now. Not held: nothing happens.
     pub fn release(&self, owner: Owner, key: &[u8], hash: KeyHash) {
         self.keep(owner, key, hash, Strengths::NONE);

@@ -10,7 +10,7 @@
 //! - requests, a file each: [`admit`] and [`read`], [`lock`], [`release`], [`refresh`], [`commit`],
 //!   [`write_intents`], [`write_blocks`], [`commit_intents`], [`resolve`]
 //! - [`record`], [`recovery`]: records of transactions with intents, and what a restart makes of them
-//! - [`serve`], [`session`]: requests of other nodes' gateways
+//! - [`serve`], [`session`]: requests of other nodes' gateways; [`expel`]: those that have died in others' way
 //! - [`search`]: reads that look for rows which nobody has locked
 //! - [`load`]: filling spans that nobody reads yet
 //! - [`tenure`], [`resume`]: from when to when all of this holds, and what outlives it
@@ -25,6 +25,7 @@ pub mod admit;
 pub mod commit;
 pub mod commit_intents;
 pub mod committers;
+mod expel;
 pub mod followed;
 pub mod intent_holder;
 pub mod keys;

@@ -8,7 +8,8 @@
 //! not waited for; then its transactions fail with 40001, as do those of the old leaseholder's own gateway.
 //!
 //! Why this is safe. A session goes on only if its gateway is certain that it was there, with these locks, until the last
-//! lease ended: it was answered under just that lease, and lately enough that it cannot have been taken for dead. From when a
+//! lease ended: it was answered under just that lease, and lately enough that it cannot have been taken for dead, unless the
+//! log says so ([`super::expel`]). From when a
 //! gateway has told of its sessions, answers under earlier leases count for nothing there: a step or an end
 //! that the old leaseholder has answered in the meantime is asked for again, of the new one. What was seen under a lock
 //! is seen again here; that must be the very version, and the commit validates it as ever (R12). A commit may have taken
@@ -94,6 +95,10 @@ impl Leaseholder {
         let announced = Request { gateway, announcement, oldest_read, oldest_txn, ..Request::default() };
         let nanos = self.store.env().clock.monotonic_nanos();
         self.gateways.announce(&announced, &self.live, nanos);
+        // Where that cannot be read it may be.
+        if self.is_expelled(gateway).unwrap_or(true) && !self.faults.resume_unsure {
+            return Vec::new();
+        }
         sessions.into_iter().map(|open| (gateway, open)).collect()
     }
 

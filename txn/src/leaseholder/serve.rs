@@ -809,7 +809,7 @@ impl Leaseholder {
         Ok(DONE)
     }
 
-    fn end_sessions(self: &Arc<Leaseholder>, sessions: Vec<Arc<Session>>) {
+    pub(super) fn end_sessions(self: &Arc<Leaseholder>, sessions: Vec<Arc<Session>>) {
         for session in sessions {
             let leaseholder = Arc::clone(self);
             let task = async move {

@@ -153,17 +153,36 @@ impl Gateways {
         self.close(before, std::mem::replace(entry, gone), live)
     }
 
+    /// Gateways that have sessions here.
+    pub fn with_sessions(&self) -> Vec<Gateway> {
+        let known = self.known.lock();
+        let busy = known.iter().filter(|(_, known)| !known.sessions.is_empty());
+        busy.map(|(node, known)| Gateway { node: *node, incarnation: known.incarnation }).collect()
+    }
+
+    /// [`Gateways::gone`] of one that may not know it yet: what its reads need is kept until it is silent, or comes as another one.
+    pub fn expel(&self, gateway: Gateway) -> Vec<Arc<Session>> {
+        let mut known = self.known.lock();
+        let entry = known.get_mut(&gateway.node).filter(|known| known.incarnation == gateway.incarnation);
+        let Some(entry) = entry else { return Vec::new() };
+        entry.is_gone = true;
+        self.close_sessions(gateway, std::mem::take(&mut entry.sessions))
+    }
+
     /// What was known of a gateway counts no more; returns its sessions, to end.
     fn close(&self, gateway: Gateway, known: Known, live: &LiveTxns) -> Vec<Arc<Session>> {
         if let Some(pin) = known.pin {
             live.unpin(pin);
         }
+        self.close_sessions(gateway, known.sessions)
+    }
+
+    fn close_sessions(&self, gateway: Gateway, sessions: BTreeMap<u64, Arc<Session>>) -> Vec<Arc<Session>> {
         let mut closing = self.closing.lock();
         closing.retain(|_, session| session.strong_count() > 0);
-        let weak =
-            known.sessions.iter().map(|(number, session)| ((gateway, *number), Arc::downgrade(session)));
-        closing.extend(weak);
-        known.sessions.into_values().collect()
+        closing
+            .extend(sessions.iter().map(|(number, session)| ((gateway, *number), Arc::downgrade(session))));
+        sessions.into_values().collect()
     }
 
     /// Waits until no step of a transaction is under way whose gateway is gone.

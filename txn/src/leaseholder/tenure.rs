@@ -41,7 +41,7 @@ const TRY_AGAIN: Duration = Duration::from_millis(100);
 /// How often it is looked for gateways that have fallen silent.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// The same while commits over crews are under way.
+/// The same while they have sessions, or commits over crews are under way.
 const LOOK_CLOSELY: Duration = Duration::from_millis(50);
 
 /// A gateway that has something at the leaseholder and says nothing for so long is gone: it announces more often.
@@ -210,12 +210,15 @@ pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(),
 
 /// Ends the sessions of gateways that have fallen silent, so that what they have locked is free.
 async fn look_after_gateways(leaseholder: Weak<Leaseholder>) {
-    let mut pause = LOOK_EVERY;
+    // Sessions may have come with the lease.
+    let mut pause = LOOK_CLOSELY;
     while let Some(leaseholder) = after(pause, &leaseholder).await {
         if leaseholder.faults.keep_the_dead {
             return;
         }
-        pause = if leaseholder.leave_prepared_of_silent() { LOOK_CLOSELY } else { LOOK_EVERY };
+        let has_prepared = leaseholder.leave_prepared_of_silent();
+        let has_sessions = leaseholder.expel_the_silent().await;
+        pause = if has_prepared || has_sessions { LOOK_CLOSELY } else { LOOK_EVERY };
         let now = leaseholder.store.env().clock.monotonic_nanos();
         for gateway in leaseholder.gateways.silent_since(now.saturating_sub(SILENCE.as_nanos() as u64)) {
             tracing::warn!(node = gateway.node, "a gateway has fallen silent: its transactions are ended");

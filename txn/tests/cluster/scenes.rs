@@ -17,6 +17,11 @@ fn options(isolation: Isolation) -> TxnOptions {
     TxnOptions { isolation, ..TxnOptions::default() }
 }
 
+/// Keys before `x` are rows; by default all are objects.
+fn with_rows() -> DbConfig {
+    DbConfig { objects: bytes("x"), ..DbConfig::default() }
+}
+
 /// Moves the lease away from `leader`, and waits until the next node has it.
 async fn move_lease(cluster: &Cluster, leader: usize) -> usize {
     let to = (leader + 1) % NODES;
@@ -286,9 +291,9 @@ fn a_commit_of_a_transaction_that_outlives_the_lease_happens_once() {
 }
 
 /// What becomes of transactions of a gateway that was taken for dead, and does not know it when the lease moves: others have
-/// had its locks meanwhile. The keys that are written by those that go on.
-fn written_after_silence(seed: u64, faults: Faults) -> Vec<&'static str> {
-    let cluster = Cluster::new(seed, DbConfig { faults, ..DbConfig::default() });
+/// had its locks meanwhile. The keys that are written by those that go on. Where it `is_awaited` that is so soon that it is certain of them.
+fn written_after_silence(seed: u64, is_awaited: bool, faults: Faults) -> Vec<&'static str> {
+    let cluster = Cluster::new(seed, DbConfig { faults, ..with_rows() });
     cluster.run(async {
         let leader = cluster.up().await;
         let far = (leader + 2) % NODES;
@@ -299,14 +304,24 @@ fn written_after_silence(seed: u64, faults: Faults) -> Vec<&'static str> {
         let mut excludes = remote.begin(options(Isolation::ReadCommitted));
         excludes.lock(b"x", LockStrength::Exclusive).await.expect("free");
         cluster.isolate(far);
-        cluster.sleep_ms(3_500).await;
-        assert_eq!(db.describe_locks(), "", "it was taken for dead");
+        if !is_awaited {
+            cluster.sleep_ms(1_500).await;
+            assert_eq!(db.describe_locks().lines().count(), 2, "it is in nobody's way");
+            cluster.sleep_ms(2_000).await;
+            assert_eq!(db.describe_locks(), "", "it was taken for dead");
+        }
         let mut between = db.begin(options(Isolation::ReadCommitted));
+        assert_eq!(between.get_for_update(b"a").await.expect("granted"), None);
         between.lock(b"x", LockStrength::Exclusive).await.expect("free");
-        assert_eq!(between.get_for_update(b"a").await.expect("free"), None);
         between.commit().await.expect("commit");
+        // It hears nothing of it from who has done it.
+        let next = (leader + 1) % NODES;
+        for (from, to) in [(next, far), (far, next)] {
+            cluster.network.set_link(id(from), id(to), Link::default());
+        }
+        cluster.sleep_ms(300).await;
+        move_lease(&cluster, leader).await;
         cluster.network.heal();
-        let next = move_lease(&cluster, leader).await;
         let mut written = Vec::new();
         for (txn, key) in [(&mut changes, "a"), (&mut excludes, "c")] {
             txn.put(bytes(key), bytes("1")).await.expect("put");
@@ -324,11 +339,14 @@ fn written_after_silence(seed: u64, faults: Faults) -> Vec<&'static str> {
 
 #[test]
 fn what_rests_on_a_lock_that_others_have_had_does_not_outlive_the_lease() {
-    for seed in 0..20 {
-        assert_eq!(written_after_silence(seed, Faults::default()), [""; 0], "seed {seed}");
+    for is_awaited in [false, true] {
+        for seed in 0..10 {
+            assert_eq!(written_after_silence(seed, is_awaited, Faults::default()), [""; 0], "seed {seed}");
+        }
+        let unsure = Faults { resume_unsure: true, ..Faults::default() };
+        let is_found = |seed| !written_after_silence(seed, is_awaited, unsure).is_empty();
+        assert!((0..10).any(is_found), "it can be told");
     }
-    let unsure = Faults { resume_unsure: true, ..Faults::default() };
-    assert!((0..20).any(|seed| !written_after_silence(seed, unsure).is_empty()), "it can be told");
 }
 
 /// Who waits at a leaseholder when the lease goes is told, or waits on at the next one.
@@ -400,7 +418,7 @@ fn a_lock_is_waited_for_over_a_bad_network() {
 #[test]
 fn a_node_that_dies_keeps_nothing_locked() {
     for max_buffer_bytes in [1, DbConfig::default().max_buffer_bytes] {
-        let cluster = Cluster::new(3, DbConfig { max_buffer_bytes, ..DbConfig::default() });
+        let cluster = Cluster::new(3, DbConfig { max_buffer_bytes, ..with_rows() });
         cluster.run(async {
             let leader = cluster.up().await;
             let (dying, other) = ((leader + 1) % NODES, leader);
@@ -428,7 +446,38 @@ fn a_node_that_dies_keeps_nothing_locked() {
             let begun = cluster.now_ms();
             put_again(&db, "a", "2").await.expect("put");
             put_again(&db, "b", "2").await.expect("put");
-            assert!(cluster.now_ms() - begun < 3_500);
+            assert!(cluster.now_ms() - begun < 800, "{} ms", cluster.now_ms() - begun);
+        });
+    }
+}
+
+/// Its requests come, again and again, so it is not silent; but it will never hear that it has the lock.
+#[test]
+fn a_node_that_hears_nothing_keeps_no_row_from_others() {
+    for seed in 0..5 {
+        let cluster = Cluster::new(seed, with_rows());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let deaf = (leader + 1) % NODES;
+            let (db, remote) = (cluster.db(leader).expect("it runs"), cluster.db(deaf).expect("it runs"));
+            let mut txn = remote.begin(TxnOptions::default());
+            txn.get_for_update(b"a").await.expect("free");
+            for from in [leader, (leader + 2) % NODES] {
+                cluster.network.set_link(id(from), id(deaf), Link { cut: true, ..Link::default() });
+            }
+            let waits = async {
+                let begun = cluster.now_ms();
+                let lock_timeout = Some(Duration::from_secs(5));
+                let mut other = db.begin(TxnOptions { lock_timeout, ..TxnOptions::default() });
+                other.get_for_update(b"a").await.expect("granted");
+                other.rollback().await;
+                cluster.network.heal();
+                cluster.now_ms() - begun
+            };
+            let (locked, waited) = futures_util::join!(txn.get_for_update(b"b"), waits);
+            assert!(locked.is_err(), "its transaction is over");
+            assert!(waited < 1_200, "seed {seed}: {waited} ms");
+            put_again(&remote, "a", "2").await.expect("it goes on as another one");
         });
     }
 }
