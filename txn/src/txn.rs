@@ -258,6 +258,8 @@ pub struct Txn {
     pub(crate) remembers_looks: bool,
     /// Reads are not remembered ([`Txn::pass_over`]).
     passes_over: bool,
+    /// How often [`Txn::foresee`] has gone through what was read.
+    pub(crate) foreseen: u8,
     /// What its commit has left to do.
     rest: Option<Rest>,
 }
@@ -302,6 +304,7 @@ impl Txn {
             notes: Vec::new(),
             remembers_looks: false,
             passes_over: false,
+            foreseen: 0,
             rest: None,
         }
     }

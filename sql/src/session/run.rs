@@ -362,6 +362,13 @@ impl Session {
             sink.row_description(&executable.plan.columns, &[]);
         }
         let outcome = self.execute_query((&compiled, &*prepared.text), executable, params, fetch, sink).await;
+        if outcome.is_ok()
+            && executable.plan.changes_rows
+            && !self.routines.is_inside()
+            && let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.explicit && txn.savepoint_count() == 0)
+        {
+            txn.txn.foresee()?;
+        }
         if let Err(error) = &outcome
             && !self.cancel.is_canceled()
         {

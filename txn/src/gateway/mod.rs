@@ -6,6 +6,7 @@
 //! - [`read`]: reads and scans, own writes included
 //! - [`span_reader`]: large spans, read beside the transaction
 //! - [`references`]: keys that must go on to exist
+//! - [`foresight`]: commits that are known to fail
 //! - [`intents`]: transactions that outgrow one command
 //! - [`follower`]: reads of the past from a replica without the lease
 //! - [`participant`]: who does what a transaction asks for, [`here`] or [`there`]
@@ -20,6 +21,7 @@ pub mod buffer;
 pub(crate) mod catalog;
 pub(crate) mod circles;
 pub mod follower;
+mod foresight;
 pub mod held_locks;
 mod here;
 pub mod intents;

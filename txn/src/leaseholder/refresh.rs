@@ -103,6 +103,26 @@ impl Leaseholder {
         self.confirm_read(upto, cancel).await
     }
 
+    /// Fails where it is known that something read at `after` has changed up to `upto`. Unlike a refresh it proves nothing: what
+    /// is in flight is not waited for, and others may still write there.
+    pub fn check_unchanged(&self, reads: &ReadSet, (after, upto): (Timestamp, Timestamp)) -> Result<(), TxnError> {
+        let check = |start: &[u8], end: &[u8]| -> Result<(), TxnError> {
+            let found = mvcc::changed_in(self.engine(), start, end, after, upto)?;
+            found.map_or(Ok(()), |key| Err(self.told_who(changed(&key))))
+        };
+        for read in (0..reads.point_count()).map(|index| reads.point(index)) {
+            if read.stamp != self.slots.stamp(read.hash) {
+                check(read.key, &behind(read.key))?;
+            }
+        }
+        for (start, end) in reads.spans() {
+            if !self.last_writes.is_unwritten(start, end, after) {
+                check(start, end)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Looks whether what foreign keys rest on is true at `ts`, the timestamp of a commit: keys that are referred to exist,
     /// and spans are as they were found. Whoever changes that later does so above it.
     pub async fn confirm_references(

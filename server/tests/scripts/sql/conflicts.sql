@@ -74,3 +74,46 @@ COMMIT;
 
 --! differs: behind the other one
 SELECT balance FROM accounts WHERE id = 1;
+
+-- Each of two has read what the other one writes. The write fails that makes the circle certain.
+
+CREATE TABLE seats (id int PRIMARY KEY, taken bool);
+
+INSERT INTO seats VALUES (1, false), (2, false);
+
+BEGIN ISOLATION LEVEL SERIALIZABLE;
+
+SELECT count(*) FROM seats WHERE taken;
+
+--! session other
+BEGIN ISOLATION LEVEL SERIALIZABLE;
+
+SELECT count(*) FROM seats WHERE taken;
+
+UPDATE seats SET taken = true WHERE id = 1;
+
+COMMIT;
+
+--! session main
+--! differs: the detail names the key
+INSERT INTO seats VALUES (3, true);
+
+COMMIT;
+
+-- Not one that can be taken back.
+
+BEGIN ISOLATION LEVEL SERIALIZABLE;
+
+SELECT count(*) FROM seats WHERE taken;
+
+SAVEPOINT s;
+
+--! session other
+UPDATE seats SET taken = true WHERE id = (SELECT min(id) FROM seats WHERE NOT taken);
+
+--! session main
+INSERT INTO seats VALUES (3, true);
+
+ROLLBACK TO s;
+
+COMMIT;
