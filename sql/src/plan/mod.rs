@@ -33,6 +33,7 @@ use crate::Result;
 use crate::ast::{Execute, Expr, Statement};
 use crate::bind::{Binder, Bound, Changes};
 use crate::catalog::{CatalogReader, Oid, TableDesc};
+use crate::exec::collect_sequences;
 use crate::expr::{EvalContext, Scalar};
 use crate::optimize::{direct, optimize, walk};
 use crate::plan::logical::{Op, Plan};
@@ -219,6 +220,8 @@ pub struct QueryPlan {
     /// Tables that it reads or changes with all that inherit from them. They alone are locked, and their versions tell whether
     /// something of that has changed.
     pub families: Vec<Arc<Family>>,
+    /// Sequences that it names to draw values from.
+    pub sequences: Vec<Oid>,
     /// The rights that it takes.
     pub needs: Needs,
     /// What the rows of a cursor's query have behind `columns`.
@@ -306,6 +309,10 @@ fn finish(
     let (places, current) = (std::mem::take(&mut binder.places), std::mem::take(&mut binder.current));
     let (slots, as_of, locks_rows) = binder.finish();
     let (has_effects, returns_rows) = (walk::has_effects(&plan), returns_rows(&plan.op));
+    let mut sequences = Vec::new();
+    walk::for_each_scalar(&plan, &mut |scalar| collect_sequences(scalar, &mut sequences));
+    sequences.sort_unstable();
+    sequences.dedup();
     let root = optimize(plan, settings, slots);
     let mut slots = slots.max(crate::optimize::slots(&root));
     rules.policies = Vec::with_capacity(policies.len());
@@ -335,6 +342,7 @@ fn finish(
         views,
         roles,
         families,
+        sequences,
         needs,
         places,
         current,

@@ -11,7 +11,7 @@ use super::figures::Figure;
 use super::suited::{Sizes, Trials};
 use crate::Result;
 use crate::catalog::system::Rows;
-use crate::catalog::{Catalog, TableDesc};
+use crate::catalog::{Catalog, Oid, TableDesc};
 use crate::exec::direct::DirectPlan;
 use crate::exec::{PlanRef, compile};
 use crate::expr::Scalar;
@@ -61,7 +61,7 @@ pub struct Executable {
     /// Tables and views it uses.
     pub tables: Vec<Arc<TableDesc>>,
     /// How each of them is locked.
-    pub strengths: Vec<LockStrength>,
+    strengths: Vec<LockStrength>,
     /// Whether it writes or locks rows.
     pub writes: bool,
     /// Whether it reads the catalog itself.
@@ -106,6 +106,13 @@ impl Executable {
             writes: plan.changes_rows || plan.locks_rows,
             plan: plan.clone(),
         })
+    }
+
+    /// What it locks, and how. `goes_on`: its transaction does, which keeps the sequences that it has drawn from as they are.
+    pub fn locks(&self, goes_on: bool) -> impl Iterator<Item = (Oid, LockStrength)> + '_ {
+        let tables = self.tables.iter().map(|table| table.id).zip(self.strengths.iter().copied());
+        let sequences: &[Oid] = if goes_on { &self.plan.sequences } else { &[] };
+        tables.chain(sequences.iter().copied().zip(std::iter::repeat(LockStrength::RowExclusive)))
     }
 
     /// Whether the first thing that it does to its tables, if there is any, is to lock a row.

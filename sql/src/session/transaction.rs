@@ -573,8 +573,8 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.txn.lock_now(false).await?;
         txn.txn.approach(|| executable.last_key())?;
-        for (table, strength) in executable.tables.iter().zip(&executable.strengths) {
-            txn.lock_relation(table.id, *strength).await?;
+        for (relation, strength) in executable.locks(txn.shared) {
+            txn.lock_relation(relation, strength).await?;
         }
         if executable.reads_catalog {
             Box::pin(node.catch_up(&self.cancel)).await?;
@@ -622,8 +622,8 @@ impl Session {
         {
             return false;
         }
-        let tables = executable.tables.iter().map(|table| table.id).zip(executable.strengths.iter().copied());
-        let wanted: Vec<_> = tables.filter(|(id, strength)| !txn.has_locked(*id, *strength)).collect();
+        let locks = executable.locks(txn.shared);
+        let wanted: Vec<_> = locks.filter(|(id, strength)| !txn.has_locked(*id, *strength)).collect();
         // First this, as in `reads_unlocked`.
         let watch = self.node.watch();
         if wanted.is_empty() || self.node.is_publishing() || self.node.catalog_version() != version {
