@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::seam::Rng;
-use cairn_txn::{LockStrength, Scan, TxnError};
+use cairn_txn::{Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
 
 use super::Session;
 use crate::ast::Ident;
 use crate::catalog::statistics::Values;
-use crate::catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats, store};
-use crate::ddl::column_position;
+use crate::catalog::{ColumnDesc, ColumnStats, Oid, TableDesc, TableStats, store};
+use crate::ddl::{column_position, object_lock};
+use crate::expr::SessionView;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{self, PREFIX_LEN};
 use crate::storage::row::RowLayout;
@@ -73,7 +74,36 @@ impl Session {
             });
         }
         let row_bytes = sample.bytes / sample.seen.max(1);
-        let stats = TableStats { rows: sample.seen as f64, row_bytes, columns };
+        self.store_stats(table, TableStats { rows: sample.seen as f64, row_bytes, columns }).await
+    }
+
+    /// Brings the number of rows up to date in the statistics of a table, if it has some and nobody has to be waited for.
+    pub(super) async fn count_anew(&mut self, table: Oid) -> Result<()> {
+        let table = self.present().get(table).filter(|table| !table.is_partitioned()).cloned();
+        let Some(table) = table else { return Ok(()) };
+        let Some(known) = &table.stats else { return Ok(()) };
+        let options = TxnOptions { isolation: Isolation::ReadCommitted, ..self.derived().view.beside() };
+        let mut counting = self.node.db().begin(options);
+        let rows = count_rows(&mut counting, &table).await;
+        counting.rollback().await;
+        let rows = rows? as f64;
+        if rows == known.rows {
+            return Ok(());
+        }
+        self.ensure_transaction();
+        let txn = self.txn.as_deref_mut().expect("just opened");
+        let key = object_lock(table.id);
+        if !txn.options.read_only && txn.txn.try_lock(&key, LockStrength::ShareUpdateExclusive).await? {
+            self.node.catch_up_with(&txn.txn).await?;
+            if self.present().get(table.id).is_some_and(|now| now.version == table.version) {
+                self.store_stats(&table, TableStats { rows, ..known.clone() }).await?;
+            }
+        }
+        self.commit().await
+    }
+
+    /// Gives a table statistics; it is locked by the open transaction.
+    async fn store_stats(&mut self, table: &Arc<TableDesc>, stats: TableStats) -> Result<()> {
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
         let mut newest = if table.is_temporary() {
@@ -176,6 +206,23 @@ impl Sample {
         }
         Ok(())
     }
+}
+
+async fn count_rows(txn: &mut Txn, table: &TableDesc) -> Result<u64> {
+    let primary = table.indexes[0].id;
+    let start = Bytes::copy_from_slice(&key::index_prefix(primary));
+    let end = Bytes::copy_from_slice(&key::index_end(primary));
+    let (mut rest, mut rows) = (Some(Scan { start, end, reverse: false }), 0_u64);
+    txn.begin_statement().await?;
+    while let Some(scan) = rest {
+        let mut count = |_: &[u8], _: &[u8]| {
+            rows += 1;
+            true
+        };
+        let next = txn.scan(&scan, &mut count).await?;
+        rest = next.map(|start| Scan { start, ..scan });
+    }
+    Ok(rows)
 }
 
 /// A value, or what stands for a wide one: nothing that could be common.

@@ -37,7 +37,8 @@ struct Tending {
 }
 
 impl Session {
-    /// VACUUM: garbage collection, which is always as thorough as FULL and FREEZE ask for; with ANALYZE, statistics too.
+    /// VACUUM: garbage collection, which is always as thorough as FULL and FREEZE ask for. It counts the rows of tables that have
+    /// statistics; with ANALYZE it makes those anew.
     pub(super) async fn vacuum(&mut self, vacuum: &Vacuum, sink: &mut dyn ResultSink) -> Result<()> {
         let tending = Tending { what: "vacuum", skips_locked: vacuum.skip_locked, verbose: vacuum.verbose };
         self.check_alone("VACUUM")?;
@@ -71,10 +72,12 @@ impl Session {
             tables = done;
         }
         if vacuum.analyze {
-            self.analyze_tables(tables, Tending { what: "analyze", ..tending }, sink).await
-        } else {
-            Ok(())
+            return self.analyze_tables(tables, Tending { what: "analyze", ..tending }, sink).await;
         }
+        for tended in tables {
+            self.count_anew(tended.table.id).await?;
+        }
+        Ok(())
     }
 
     /// Collects the garbage of a table, locked by `txn`; false: it was passed over.
