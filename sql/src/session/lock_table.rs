@@ -88,9 +88,9 @@ impl Session {
         if self.present().rights(role, relation, Part::Whole).within(mode.enough).is_none() {
             return Err(no_right(relation.word(), &relation.name));
         }
-        // Statements that name a table have its lock, not those of what inherits from it.
+        // Statements that name a table have its lock, not those of what inherits from it. Weaker modes keep none of them out.
         let catalog = self.derived().view.catalog.clone();
-        let mut all = catalog.ancestors(relation);
+        let mut all = if mode.strength >= LockStrength::Share { catalog.ancestors(relation) } else { Vec::new() };
         all.push(relation.id);
         if !mode.only {
             all.extend(catalog.descendants(relation.id));

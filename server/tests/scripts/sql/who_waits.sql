@@ -30,3 +30,32 @@ COMMIT;
 
 --! session other
 ALTER SEQUENCE tickets RESTART;
+
+-- Who holds a partition against schema changes does not hold the others.
+
+CREATE TABLE years (year int) PARTITION BY LIST (year);
+
+CREATE TABLE first_year PARTITION OF years FOR VALUES IN (1);
+
+--! session main
+BEGIN;
+
+LOCK first_year IN SHARE UPDATE EXCLUSIVE MODE;
+
+--! session other
+CREATE TABLE second_year PARTITION OF years FOR VALUES IN (2);
+
+INSERT INTO years VALUES (1);
+
+ALTER TABLE years ADD COLUMN days int;
+
+TRUNCATE years;
+
+--! session main
+LOCK first_year IN SHARE MODE;
+
+--! session other
+INSERT INTO years VALUES (1);
+
+--! session main
+COMMIT;
