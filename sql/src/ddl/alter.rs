@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use cairn_txn::Isolation;
+
 use super::column::{column_position, duplicate_column, remove_column};
 use super::inheritance::is_for_child;
 use super::rewrite::NewValues;
@@ -113,7 +115,8 @@ impl Ddl<'_> {
         }
         let table = self.lock_table(&alter.name).await?;
         self.must_own(&table)?;
-        let only = alter.name.only;
+        // CLUSTER locks those below that it writes anew.
+        let only = alter.name.only || alter.word == AlterWord::Cluster;
         for action in &alter.actions {
             self.check_heritage(&table, action, only)?;
         }
@@ -245,7 +248,7 @@ impl Ddl<'_> {
                 self.put(TableDesc { options, ..(*table).clone() }).await.map(|_| ())
             }
             AlterAction::ClusterOn(index) => self.cluster_on(&table, index.as_ref()).await,
-            AlterAction::Cluster(index) => self.cluster(&table, index.as_ref()).await,
+            AlterAction::Cluster(index) => Box::pin(self.cluster(&table, index.as_ref())).await,
             AlterAction::SetUnlogged => {
                 self.notice_logged(&table.name);
                 Ok(())
@@ -495,15 +498,44 @@ impl Ddl<'_> {
         self.add_key(&table, new, position).await
     }
 
-    /// CLUSTER: which index was meant is remembered.
+    /// CLUSTER: which index was meant is remembered, and rows without a primary key are put in its order.
     async fn cluster(&mut self, table: &TableDesc, name: Option<&Ident>) -> Result<()> {
         if name.is_some() {
             self.cluster_on(table, name).await?;
-        } else if !table.indexes.iter().any(|index| index.is_clustered) {
+        }
+        let table = self.locked(table.id);
+        let Some(position) = table.indexes.iter().position(|index| index.is_clustered) else {
             let message = format!("there is no previously clustered index for table \"{}\"", table.name);
             return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
+        };
+        let (mut left, mut stays) = (vec![(table, position)], false);
+        while let Some((table, position)) = left.pop() {
+            let index = &table.indexes[position];
+            if index.is_incomplete {
+                let message = format!("cannot cluster on invalid index \"{}\"", index.name);
+                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+            }
+            if table.is_partitioned() {
+                let catalog = self.catalog();
+                for child in catalog.children(table.id) {
+                    let part = child.indexes.iter().position(|own| own.parent == Some(index.id));
+                    // Others' partitions are passed over.
+                    let part = part.filter(|_| child.is_partitioned() || self.owns(child));
+                    left.extend(part.map(|part| (child.clone(), part)));
+                }
+            } else if position > 0 {
+                // REPEATABLE READ could not read what is written anew.
+                let may_move = table.indexes[0].name.is_empty() && self.isolation != Isolation::RepeatableRead;
+                stays |= !may_move;
+                if may_move && let Some(old) = self.lock(table.id).await? {
+                    self.check_idle(&old)?;
+                    self.rewrite(&old, (*old).clone(), &NewValues::in_order_of(position)).await?;
+                }
+            }
         }
-        self.notice(SqlState::SUCCESS, "rows stay in the order of their primary key".into());
+        if stays {
+            self.notice(SqlState::SUCCESS, "rows stay in the order of their primary key".into());
+        }
         Ok(())
     }
 

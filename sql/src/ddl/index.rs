@@ -107,12 +107,16 @@ impl Ddl<'_> {
         let building = begin_building(self.node, self.txn, self.changes, &ids).await?;
         let from: Vec<Option<usize>> =
             new.columns.iter().map(|c| old.columns.iter().position(|o| o.attnum == c.attnum)).collect();
-        let hidden = new.columns.iter().position(|c| c.hidden).filter(|c| from[*c].is_none());
+        let hidden = new.columns.iter().position(|c| c.hidden);
+        let hidden = hidden.filter(|c| from[*c].is_none() || values.order.is_some());
         let needed = needed(old, new, positions);
         let read: Vec<usize> = needed.iter().filter_map(|c| from[*c]).collect();
         let what = (positions, &needed[..]);
         let mut builder = Builder::new(self.node, new, what, building, self.memory, self.eval);
-        let mut rows = WholeTable::open(self.txn, self.node, old, &read).await?;
+        let mut rows = match values.order {
+            Some(index) => WholeTable::open_by(self.txn, old, &read, index).await?,
+            None => WholeTable::open(self.txn, self.node, old, &read).await?,
+        };
         while let Some(batch) = rows.next(self.txn).await? {
             let row_id = match hidden {
                 Some(_) => self.node.new_row_ids(batch.rows as u64).await? as i64,

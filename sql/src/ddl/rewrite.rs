@@ -20,6 +20,8 @@ pub(super) struct NewValues {
     added: Vec<(usize, Added)>,
     /// Sequences that the expressions draw from.
     sequences: Vec<Oid>,
+    /// Rows get new hidden ids, in the order of the index at this position.
+    pub order: Option<usize>,
 }
 
 enum Converted {
@@ -37,6 +39,11 @@ enum Added {
 }
 
 impl NewValues {
+    /// None but new hidden ids, in the order of the index at a position.
+    pub fn in_order_of(index: usize) -> NewValues {
+        NewValues { order: Some(index), ..NewValues::default() }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.converted.is_empty() && self.added.is_empty()
     }

@@ -29,8 +29,18 @@ pub struct WholeTable {
     /// What is left, where the transaction itself reads.
     rest: Option<Scan>,
     parallel: Option<ParallelScan>,
+    /// Where `rest` is of another index.
+    order: Option<Order>,
     /// As of when.
     at: Timestamp,
+}
+
+/// An index that leads to the rows.
+struct Order {
+    layout: Arc<TableLayout>,
+    index: usize,
+    /// Of the next rows.
+    keys: Vec<Bytes>,
 }
 
 impl WholeTable {
@@ -55,11 +65,27 @@ impl WholeTable {
         txn.look_back(before);
         let parallel = parallel?;
         let rest = parallel.is_none().then_some(Scan { start, end, reverse: false });
-        Ok(WholeTable { decoder, rest, parallel, at })
+        Ok(WholeTable { decoder, rest, parallel, order: None, at })
+    }
+
+    /// The same in the order of another index, which has one entry for each row.
+    pub async fn open_by(txn: &mut Txn, table: &TableDesc, columns: &[usize], index: usize) -> Result<WholeTable> {
+        let layout = Arc::new(TableLayout::new(table));
+        let decoder = Arc::new(Decoder::of_rows(table, &layout, columns));
+        let start = Bytes::copy_from_slice(&layout.indexes[index].prefix);
+        let end = Bytes::copy_from_slice(&key::index_end(layout.indexes[index].id));
+        let (rest, order) = (Some(Scan { start, end, reverse: false }), Order { layout, index, keys: Vec::new() });
+        Ok(WholeTable { decoder, rest, parallel: None, order: Some(order), at: txn.newest().await? })
     }
 
     /// The next rows.
     pub async fn next(&mut self, txn: &mut Txn) -> Result<Option<Batch>> {
+        if let Some(order) = &mut self.order {
+            let before = txn.look_at(self.at, false);
+            let batch = order.next(txn, &mut self.rest, &self.decoder).await;
+            txn.look_back(before);
+            return batch;
+        }
         if let Some(parallel) = &mut self.parallel {
             return parallel.next().await;
         }
@@ -70,6 +96,33 @@ impl WholeTable {
         let next = txn.scan(&scan, &mut |key, value| chunk.add(key, value)).await;
         txn.look_back(before);
         self.rest = next?.map(|start| Scan { start, ..scan });
+        chunk.finish(&EvalContext::constant()).map(Some)
+    }
+}
+
+impl Order {
+    /// The next rows; `rest`: the entries that were not read yet.
+    async fn next(&mut self, txn: &mut Txn, rest: &mut Option<Scan>, decoder: &Decoder) -> Result<Option<Batch>> {
+        while self.keys.is_empty() {
+            let Some(scan) = rest.take() else { return Ok(None) };
+            let (layout, keys, mut failure) = (&self.layout, &mut self.keys, None);
+            let index = &layout.indexes[self.index];
+            let mut add = |entry: &[u8], value: &[u8]| {
+                match index.primary_key(&entry[key::PREFIX_LEN..], value) {
+                    Ok(own) => keys.push(Bytes::from([&layout.primary().prefix[..], own].concat())),
+                    Err(error) => failure = Some(error),
+                }
+                failure.is_none()
+            };
+            let next = txn.scan(&scan, &mut add).await?;
+            failure.map_or(Ok(()), Err)?;
+            *rest = next.map(|start| Scan { start, ..scan });
+        }
+        let (sieve, keys) = (Sieve::default(), &self.keys);
+        let mut chunk = Chunk::new(decoder, &sieve, usize::MAX);
+        let mut add = |at: usize, value: Option<&[u8]>| value.is_none_or(|value| chunk.add(&keys[at], value));
+        let read = txn.get_many(keys, &mut add).await?;
+        self.keys.drain(..read);
         chunk.finish(&EvalContext::constant()).map(Some)
     }
 }
