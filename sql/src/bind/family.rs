@@ -13,6 +13,20 @@ use crate::plan::family::{Bounded, Family, Member, Part, Partitions, TABLE_OID};
 use crate::plan::logical::{Op, Plan};
 use crate::types::{Type, TypeKind};
 
+/// Fails where a temporary table lacks columns of one that it inherits from. Other sessions do not know of it when they change that.
+fn check_still_alike(table: &TableDesc, child: &TableDesc) -> Result<()> {
+    for (position, column) in table.columns.iter().enumerate().filter(|(_, column)| !column.hidden) {
+        if child.place_like(table, position).is_none_or(|own| child.columns[own].ty != column.ty) {
+            let message = format!(
+                "temporary table \"{}\" lacks column \"{}\" as another session has given it to \"{}\"",
+                child.name, column.name, table.name
+            );
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint("Drop the temporary table."));
+        }
+    }
+    Ok(())
+}
+
 impl Binder<'_> {
     /// A table with those whose rows are its rows, too; `None`: it is alone.
     pub(super) fn family(&mut self, table: &Arc<TableDesc>) -> Result<Option<Arc<Family>>> {
@@ -48,6 +62,9 @@ impl Binder<'_> {
                 next.dedup_by_key(|child| child.id);
                 let mut below = Vec::new();
                 for child in next {
+                    if child.is_temporary() {
+                        check_still_alike(table, &child)?;
+                    }
                     self.bind_expressions(&child)?;
                     below.extend(self.catalog.children(child.id));
                     members.push(Member::new(table, child, Vec::new()));

@@ -180,9 +180,6 @@ impl Binder<'_> {
             (false, true) if is_partition => {
                 format!("cannot create a temporary relation as partition of permanent relation \"{name}\"")
             }
-            (false, true) => {
-                return Err(SqlError::unsupported("a temporary table that inherits from a permanent one"));
-            }
             _ => return Ok(parent),
         };
         Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message))

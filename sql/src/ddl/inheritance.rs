@@ -100,9 +100,6 @@ impl Ddl<'_> {
         if let Some(message) = refused {
             return Err(wrong_type(message));
         }
-        if child.is_temporary() != parent.is_temporary() {
-            return Err(SqlError::unsupported("a temporary table that inherits from a permanent one"));
-        }
         if child.parents.contains(&parent.id) {
             let message = format!("relation \"{name}\" would be inherited from more than once");
             return Err(SqlError::new(SqlState::DUPLICATE_TABLE, message));
