@@ -191,7 +191,8 @@ impl Binder<'_> {
                         .iter()
                         .filter_map(|attnum| table.number_like(named, *attnum))
                         .collect();
-                    keys.push((child.clone(), ForeignKeyDesc { referenced, ..key.clone() }));
+                    let name = named.name_of_key(key, table.id).to_owned();
+                    keys.push((child.clone(), ForeignKeyDesc { name, referenced, ..key.clone() }));
                 }
             }
             let Some(next) = names.and_then(|next| self.catalog.relation(next)) else { return keys };

@@ -103,6 +103,8 @@ struct StoredTable {
     partitioned: Option<StoredKey>,
     #[prost(message, optional, tag = "62")]
     bound: Option<StoredBound>,
+    #[prost(message, repeated, tag = "63")]
+    key_names: Vec<StoredKeyName>,
     /// Format 4, as the next two: who does not know of them would show what they hide.
     #[prost(message, repeated, tag = "70")]
     policies: Vec<StoredPolicy>,
@@ -132,6 +134,17 @@ struct StoredPart {
     kind: u32,
     #[prost(uint32, tag = "2")]
     number: u32,
+}
+
+/// What a foreign key is called where it refers to a partition.
+#[derive(Clone, PartialEq, Message)]
+struct StoredKeyName {
+    #[prost(uint32, tag = "1")]
+    key: u32,
+    #[prost(uint32, tag = "2")]
+    partition: u32,
+    #[prost(string, tag = "3")]
+    name: String,
 }
 
 /// Whether a foreign key is enforced, by the letters of `pg_trigger.tgenabled`.
@@ -605,6 +618,11 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
             .switched_keys
             .iter()
             .map(|(key, state)| StoredSwitch { key: *key, state: state.letter().into() })
+            .collect(),
+        key_names: table
+            .key_names
+            .iter()
+            .map(|(&(key, partition), name)| StoredKeyName { key, partition, name: name.clone() })
             .collect(),
         parents: table.parents.clone(),
         partitioned: table.partitioned.as_ref().map(|key| encode_key(key, table)),
@@ -1250,6 +1268,7 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
                 Ok((switch.key, state.ok_or_else(|| corrupt("unknown state of a foreign key"))?))
             })
             .collect::<Result<_>>()?,
+        key_names: stored.key_names.into_iter().map(|own| ((own.key, own.partition), own.name)).collect(),
         parents: stored.parents,
         partitioned,
         bound: stored.bound.map(PartitionBound::try_from).transpose()?,

@@ -3,7 +3,7 @@
 //! A table names its parents, and who asks for their children finds them by that ([`super::Catalog::children`]). Statements that
 //! name a parent hold its lock alone, so whoever changes a child has the locks of all above it, and stores those anew.
 
-use super::{IndexColumn, Oid, TableDesc};
+use super::{ForeignKeyDesc, IndexColumn, Oid, TableDesc};
 use crate::types::{Datum, Type};
 
 /// Whether a column or a constraint comes from parents.
@@ -125,6 +125,11 @@ impl TableDesc {
     /// The table whose partition it is.
     pub fn partition_of(&self) -> Option<Oid> {
         self.parents.first().copied().filter(|_| self.is_partition())
+    }
+
+    /// What a foreign key to it is called where it refers to the rows of `part`: itself, or a partition.
+    pub fn name_of_key<'a>(&'a self, key: &'a ForeignKeyDesc, part: Oid) -> &'a str {
+        self.key_names.get(&(key.id, part)).unwrap_or(&key.name)
     }
 
     /// The position here of another table's column, given by its position there: found by name.

@@ -319,6 +319,8 @@ pub struct TableDesc {
     /// Foreign keys from and to it that are not enforced here as others are: PostgreSQL does that by triggers, which can be
     /// switched off.
     pub switched_keys: BTreeMap<Oid, TriggerState>,
+    /// Of a partitioned table: what foreign keys to it are called where they refer to a partition, by the key and that.
+    pub key_names: BTreeMap<(Oid, Oid), String>,
     /// Of a database: its event triggers, by name.
     pub event_triggers: Vec<EventTriggerDesc>,
     /// Rules, by name.

@@ -309,6 +309,9 @@ impl Ddl<'_> {
                 table.grants.insert(Part::Whole, list);
             }
         }
+        if table.is_partitioned() {
+            table.key_names = self.key_names(&table);
+        }
         self.check_names_in_rules(&table)?;
         self.hold_needed(&table).await?;
         let last = self.catalog().get(table.id).map_or(0, |last| last.version);

@@ -1,14 +1,16 @@
 //! Partitions: which rows they may have, and their parts of the partitioned table's indexes, foreign keys and triggers.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Ddl;
 use super::constraint::Rows;
 use super::inheritance::{adopt, disown, wrong_type};
+use super::table::choose_name;
 use crate::ast::{ForValues, ObjectName};
 use crate::catalog::row_expression::with_columns;
 use crate::catalog::system::partition::shown_edges;
-use crate::catalog::{ForeignKeyDesc, IndexDesc, Oid, PartitionBound, TableDesc, TriggerDesc};
+use crate::catalog::{Catalog, ForeignKeyDesc, IndexDesc, Oid, PartitionBound, TableDesc, TriggerDesc};
 use crate::plan::family::spans_of;
 use crate::{Result, SqlError, SqlState};
 
@@ -424,7 +426,7 @@ impl Ddl<'_> {
                 self.put(changed).await?;
             }
         }
-        self.check_detached(parent, &child).await?;
+        self.check_detached(&catalog, parent, &child).await?;
         for table in referenced {
             let Some(table) = self.lock(table).await? else { continue };
             let mut table = (*table).clone();
@@ -436,19 +438,50 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Fails where rows refer to some of what was a partition.
-    async fn check_detached(&mut self, parent: &TableDesc, partition: &TableDesc) -> Result<()> {
-        let catalog = self.catalog();
+    /// What the foreign keys to a partitioned table are called in its partitions. As in PostgreSQL each gets the next free name, and
+    /// keeps it.
+    pub(super) fn key_names(&self, table: &TableDesc) -> BTreeMap<(Oid, Oid), String> {
+        let mut names = BTreeMap::new();
+        if table.referenced_by.is_empty() {
+            return names;
+        }
+        let (catalog, mut partitions) = (self.catalog(), Vec::new());
+        in_order(&catalog, table, &mut partitions);
+        let mut taken: BTreeSet<String> = table.key_names.values().cloned().collect();
+        for id in &table.referenced_by {
+            let child = if *id == table.id { Some(table) } else { catalog.get(*id).map(|child| &**child) };
+            let Some(child) = child else { continue };
+            let is_used = |name: &str| {
+                let mut others = catalog.tables().filter(|other| other.schema == child.schema);
+                child.has_constraint(name) || others.any(|other| other.has_constraint(name))
+            };
+            for key in child.foreign_keys.iter().filter(|key| key.table == table.id && key.parent.is_none()) {
+                let columns = key.columns.iter().filter_map(|attnum| child.position_of(*attnum));
+                let columns: Vec<String> = columns.map(|at| child.columns[at].name.clone()).collect();
+                for partition in &partitions {
+                    let name = table.key_names.get(&(key.id, *partition)).cloned().unwrap_or_else(|| {
+                        choose_name(child, &columns, "fkey", |name| taken.contains(name) || is_used(name))
+                    });
+                    taken.insert(name.clone());
+                    names.insert((key.id, *partition), name);
+                }
+            }
+        }
+        names
+    }
+
+    /// Fails where rows refer to some of what was a partition in `catalog`.
+    async fn check_detached(&mut self, catalog: &Catalog, parent: &TableDesc, partition: &TableDesc) -> Result<()> {
         let above = catalog.ancestors(parent).into_iter().chain([parent.id]).filter_map(|id| catalog.get(id));
-        let keys: Vec<(Oid, Oid)> = above
+        let keys: Vec<(Oid, Oid, String)> = above
             .flat_map(|above| above.referenced_by.iter().map(move |child| (above, *child)))
             .filter_map(|(above, child)| Some((above, catalog.get(child)?)))
             .flat_map(|(above, child)| {
                 let keys = child.foreign_keys.iter().filter(|key| key.table == above.id && key.validated);
-                keys.map(|key| (child.id, key.id))
+                keys.map(move |key| (child.id, key.id, above.name_of_key(key, partition.id).to_owned()))
             })
             .collect();
-        for (child, key) in keys {
+        for (child, key, name) in keys {
             self.lock(child).await?;
             let below = self.lock_below(child).await?;
             let mut copies = vec![key];
@@ -463,13 +496,17 @@ impl Ddl<'_> {
                 if error.state() != SqlState::FOREIGN_KEY_VIOLATION {
                     return Err(error);
                 }
-                let (partition, key) = (&partition.name, &own.name);
+                let partition = &partition.name;
                 let message =
-                    format!("removing partition \"{partition}\" violates foreign key constraint \"{key}\"");
+                    format!("removing partition \"{partition}\" violates foreign key constraint \"{name}\"");
                 let detail = error.fields().detail.as_deref().unwrap_or_default();
                 let described = detail.split(" is not present").next().unwrap_or_default();
                 let detail = format!("{described} is still referenced from table \"{}\".", table.name);
-                return Err(SqlError::new(SqlState::FOREIGN_KEY_VIOLATION, message).detail(detail));
+                let mut refused = SqlError::new(SqlState::FOREIGN_KEY_VIOLATION, message).detail(detail);
+                let fields = refused.fields_mut();
+                fields.schema = self.eval.text.schema_name(table.schema);
+                (fields.table, fields.constraint) = (Some(table.name.clone()), Some(name));
+                return Err(refused);
             }
         }
         Ok(())
@@ -538,6 +575,17 @@ impl Ddl<'_> {
             self.put(changed).await?;
         }
         Ok(())
+    }
+}
+
+/// The partitions of a table by their bounds, each followed by its own.
+fn in_order(catalog: &Catalog, table: &TableDesc, out: &mut Vec<Oid>) {
+    let key = table.key_of_partitions();
+    let mut children: Vec<&Arc<TableDesc>> = catalog.children(table.id).collect();
+    children.sort_by_cached_key(|child| child.bound.as_ref().map(|bound| bound.place(&key)));
+    for child in children {
+        out.push(child.id);
+        in_order(catalog, child, out);
     }
 }
 

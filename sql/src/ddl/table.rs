@@ -449,7 +449,7 @@ pub(super) fn multiple_primary_keys(table: &str) -> SqlError {
     )
 }
 
-fn choose_name(
+pub(super) fn choose_name(
     table: &TableDesc,
     columns: &[String],
     suffix: &str,

@@ -68,7 +68,6 @@ CREATE TABLE t (a int, b text, FOREIGN KEY (a, b) REFERENCES p ON UPDATE CASCADE
 INSERT INTO t VALUES (2, 'x'), (2, 'y'), (NULL, 'q');
 INSERT INTO t VALUES (2, 'nothing');
 INSERT INTO t VALUES (77, 'x');
---! differs: the constraint has a name of its own for each partition in PostgreSQL
 DELETE FROM p WHERE a = 2 AND b = 'x';
 UPDATE p SET b = 'yy' WHERE b = 'y';
 SELECT * FROM t ORDER BY a, b;
