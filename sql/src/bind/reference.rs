@@ -100,7 +100,7 @@ fn position(table: &TableDesc, attnum: i16) -> Result<usize> {
 impl Binder<'_> {
     /// What changes to tables have to heed.
     pub fn rules(&mut self, changed: impl IntoIterator<Item = (Arc<TableDesc>, Changes)>) -> Result<Rules> {
-        let mut rules = Rules::default();
+        let mut rules = Rules { detached: self.settings.detached.clone(), ..Rules::default() };
         let (mut reached, mut done) = (Vec::new(), Vec::new());
         for (table, changes) in changed {
             for (table, changes) in self.changed_with(&mut rules, table, changes, false)? {
@@ -349,8 +349,8 @@ impl Binder<'_> {
             current_of: None,
             returning: Vec::new(),
         };
-        // Those of the statement are not of this one.
-        let settings = PlanSettings { values: None, variables: None, ..self.settings.without_policies() };
+        // Those of the statement are not of this one. The rows of a partition that is leaving refer to something all the same.
+        let settings = PlanSettings { values: None, variables: None, detached: Vec::new(), ..self.settings.without_policies() };
         // It is the catalog that names the table: who changes the other one need not be able to.
         let plan =
             Binder::new(self.catalog, &settings, &types).stored(|binder| binder.plain_delete(&delete))?;

@@ -138,6 +138,7 @@ impl Binder<'_> {
             text: Arc::new(self.settings.text.stored()),
             values: None,
             variables: None,
+            detached: Vec::new(),
             ..*self.settings
         }
     }

@@ -50,6 +50,8 @@ pub struct Catalog {
     types: SharedMap<Oid, Arc<TableDesc>>,
     /// Tables by those that they inherit from.
     children: SharedMap<Oid, Vec<Oid>>,
+    /// See [`Catalog::leaving`].
+    leaving: Vec<Oid>,
     /// Objects by those that they need ([`TableDesc::needed`]): kept from when somebody has asked.
     users: OnceLock<SharedMap<Oid, Vec<Oid>>>,
     families: Families,
@@ -105,6 +107,7 @@ impl Catalog {
             casts: SharedMap::default(),
             types: SharedMap::default(),
             children: SharedMap::default(),
+            leaving: Vec::new(),
             users: OnceLock::new(),
             families: Families::default(),
             views: KeptViews::default(),
@@ -196,6 +199,11 @@ impl Catalog {
     /// The tables that inherit from one, or are its partitions, by OID.
     pub fn children(&self, id: Oid) -> impl Iterator<Item = &Arc<TableDesc>> {
         self.children.get(&id).into_iter().flatten().filter_map(|child| self.tables.get(child))
+    }
+
+    /// Partitions whose DETACH CONCURRENTLY has begun, by OID.
+    pub fn leaving(&self) -> &[Oid] {
+        &self.leaving
     }
 
     /// All that a table inherits from, also by way of others: those first from which the others inherit.
@@ -300,6 +308,9 @@ impl Catalog {
             .parents
             .iter()
             .for_each(|parent| self.children.change(*parent, |children| add(children, table.id)));
+        if table.is_leaving {
+            add(&mut self.leaving, table.id);
+        }
         if let Some(users) = self.users.get_mut() {
             add_user(users, &table);
         }
@@ -314,6 +325,7 @@ impl Catalog {
             !ids.is_empty()
         };
         old.parents.iter().for_each(|parent| self.children.change(*parent, without));
+        self.leaving.retain(|other| *other != id);
         if let Some(users) = self.users.get_mut() {
             old.needed().into_iter().for_each(|needed| users.change(needed, without));
         }

@@ -2,6 +2,11 @@
 //!
 //! A table names its parents, and who asks for their children finds them by that ([`super::Catalog::children`]). Statements that
 //! name a parent hold its lock alone, so whoever changes a child has the locks of all above it, and stores those anew.
+//!
+//! DETACH CONCURRENTLY first marks a partition as *leaving*, which waits for no statement, and then waits for all who use the parent.
+//! In between it is a partition with all that follows from it, but nothing new refers to its rows, and statements that name the parent
+//! neither read nor fill it: at READ COMMITTED at once, at REPEATABLE READ in transactions that begin later. For SERIALIZABLE it leaves at
+//! one moment, the end: else one that saw it might come behind one that did not.
 
 use super::{ForeignKeyDesc, IndexColumn, Oid, TableDesc};
 use crate::types::{Datum, Type};

@@ -294,6 +294,8 @@ pub struct TableDesc {
     pub partitioned: Option<PartitionKey>,
     /// FOR VALUES: which of its parent's rows it has, as a partition.
     pub bound: Option<PartitionBound>,
+    /// It is a partition whose DETACH CONCURRENTLY has begun.
+    pub is_leaving: bool,
     /// Parameters, where this is a sequence.
     pub sequence: Option<SequenceDesc>,
     /// Likewise of a type.

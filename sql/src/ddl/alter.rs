@@ -9,6 +9,7 @@ use cairn_txn::Isolation;
 
 use super::column::{column_position, duplicate_column, remove_column};
 use super::inheritance::is_for_child;
+use super::partition::FINALIZE;
 use super::rewrite::NewValues;
 use super::table::{late_key, multiple_primary_keys};
 use super::{Ddl, not_a};
@@ -115,6 +116,10 @@ impl Ddl<'_> {
         }
         let table = self.lock_table(&alter.name).await?;
         self.must_own(&table)?;
+        if table.is_leaving {
+            let message = format!("cannot alter partition \"{}\" with an incomplete detach", table.name);
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(FINALIZE));
+        }
         // CLUSTER locks those below that it writes anew.
         let only = alter.name.only || alter.word == AlterWord::Cluster;
         for action in &alter.actions {

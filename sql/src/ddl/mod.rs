@@ -88,6 +88,8 @@ pub struct SchemaChanges {
     pub leaving: Vec<Arc<Leaving>>,
     /// Indexes that have to be filled once this is committed.
     pub unfilled: Vec<Unfilled>,
+    /// A partition that has to be taken out of its parent once this is committed.
+    pub detaching: Option<Oid>,
     /// Whether the collector of garbage has work once this commits.
     pub garbage: bool,
     /// The session's temporary relations before.

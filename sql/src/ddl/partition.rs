@@ -3,16 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Ddl;
+use cairn_txn::LockStrength;
+
 use super::constraint::Rows;
 use super::inheritance::{adopt, disown, wrong_type};
 use super::table::choose_name;
+use super::{Ddl, object_lock};
 use crate::ast::{ForValues, ObjectName};
 use crate::catalog::row_expression::with_columns;
 use crate::catalog::system::partition::shown_edges;
 use crate::catalog::{Catalog, ForeignKeyDesc, IndexDesc, Oid, PartitionBound, TableDesc, TriggerDesc};
 use crate::plan::family::spans_of;
 use crate::{Result, SqlError, SqlState};
+
+/// What to do about a DETACH CONCURRENTLY that was given up.
+pub(super) const FINALIZE: &str =
+    "Use ALTER TABLE ... DETACH PARTITION ... FINALIZE to complete the pending detach operation.";
 
 fn invalid(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message.into())
@@ -378,7 +384,7 @@ impl Ddl<'_> {
         Box::pin(self.follow(changed.id, None)).await
     }
 
-    /// ALTER TABLE … DETACH PARTITION. `finalize`: of one that is being detached CONCURRENTLY, which none ever is here.
+    /// ALTER TABLE … DETACH PARTITION. `concurrently`: it only begins to leave; `finalize`: it has begun to.
     pub(super) async fn detach_partition(
         &mut self,
         parent: &Arc<TableDesc>,
@@ -400,14 +406,42 @@ impl Ddl<'_> {
             let message = format!("relation \"{name}\" is not a partition of relation \"{}\"", parent.name);
             return Err(SqlError::new(SqlState::UNDEFINED_TABLE, message));
         }
-        if finalize {
+        if finalize && !child.is_leaving {
             return Err(not_in_state(format!("cannot complete detaching partition \"{name}\""))
                 .detail("There's no pending concurrent detach."));
         }
+        if !concurrently {
+            return self.take_out(parent, &child).await;
+        }
+        self.check_none_leaves(parent)?;
+        self.put(TableDesc { is_leaving: true, ..(*child).clone() }).await?;
+        self.changes.detaching = Some(child.id);
+        self.check_detached(&catalog, parent, &child).await
+    }
+
+    /// The end of DETACH CONCURRENTLY, unless somebody else has seen to it.
+    pub async fn complete_detach(&mut self, partition: Oid) -> Result<()> {
+        let Some(child) = self.lock(partition).await?.filter(|child| child.is_leaving) else { return Ok(()) };
+        let Some(parent) = child.partition_of() else { return Ok(()) };
+        self.take_out(&self.locked(parent), &child).await
+    }
+
+    /// Fails where DETACH CONCURRENTLY of one of a table's partitions is not through.
+    pub(super) fn check_none_leaves(&self, table: &TableDesc) -> Result<()> {
+        let catalog = self.catalog();
+        let Some(leaving) = catalog.children(table.id).find(|child| child.is_leaving) else { return Ok(()) };
+        let (name, schema, of) = (&leaving.name, catalog.schema_name(table.schema), &table.name);
+        Err(not_in_state(format!("partition \"{name}\" already pending detach in partitioned table \"{schema}.{of}\""))
+            .hint(FINALIZE))
+    }
+
+    /// A partition becomes a table by itself. Both are locked.
+    async fn take_out(&mut self, parent: &TableDesc, child: &TableDesc) -> Result<()> {
         let below = self.lock_below(child.id).await?;
-        let mut changed = (*child).clone();
+        let catalog = self.catalog();
+        let mut changed = child.clone();
         disown(&mut changed, parent);
-        changed.bound = None;
+        (changed.bound, changed.is_leaving) = (None, false);
         changed.indexes.iter_mut().for_each(|index| index.parent = None);
         // Foreign keys stay, as its own.
         let copies = changed.foreign_keys.iter_mut().filter_map(|key| key.parent.take().map(|_| key.table));
@@ -426,7 +460,7 @@ impl Ddl<'_> {
                 self.put(changed).await?;
             }
         }
-        self.check_detached(&catalog, parent, &child).await?;
+        self.check_detached(&catalog, parent, child).await?;
         for table in referenced {
             let Some(table) = self.lock(table).await? else { continue };
             let mut table = (*table).clone();
@@ -486,6 +520,8 @@ impl Ddl<'_> {
             let below = self.lock_below(child).await?;
             let mut copies = vec![key];
             for table in [child].into_iter().chain(below) {
+                // Nobody is about to refer to it, however weakly this change locks.
+                self.txn.lock(&object_lock(table), LockStrength::Share).await?;
                 let table = self.locked(table);
                 let is_meant = |key: &&ForeignKeyDesc| {
                     copies.contains(&key.id) || key.parent.is_some_and(|whole| copies.contains(&whole))

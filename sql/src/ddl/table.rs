@@ -304,6 +304,8 @@ impl Ddl<'_> {
             }
             let below = if name.only { Vec::new() } else { self.lock_below(table.id).await? };
             for table in [table.id].into_iter().chain(below) {
+                // For some it is a part of the table still, while others count on its rows to stay.
+                self.check_none_leaves(&self.locked(table))?;
                 if !named.contains(&table) {
                     named.push(table);
                 }

@@ -479,7 +479,7 @@ impl ReferencePlan {
         for (column, value) in index.columns.iter().zip(values) {
             wanted[column.position()] = value;
         }
-        let Ok(place) = family.member_for(&wanted, eval) else { return Ok(None) };
+        let Ok(place) = family.member_for(&wanted, eval, &|part| part.is_leaving) else { return Ok(None) };
         let member = &family.members[place];
         let numbers = self.key.referenced.iter();
         let numbers: Vec<i16> =

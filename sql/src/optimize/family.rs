@@ -80,6 +80,10 @@ impl Builder<'_> {
             if let Ok(left) = chosen(family, &known, &eval) {
                 members = left;
             }
+            if !self.settings.detached.is_empty() {
+                let gone = family.members_in(&self.settings.detached);
+                members.retain(|member| !gone.contains(member));
+            }
             let bound = |s: &Scalar| s.is_row_independent() && !s.is_volatile();
             let mut all = Vec::new();
             accesses(partitions, &row, &predicates, &bound, &mut all);

@@ -128,14 +128,40 @@ impl Family {
         self.members.iter().position(|member| member.table.id == table)
     }
 
-    /// The member that a row of the partitioned table belongs to.
-    pub fn member_for(&self, row: &[Datum], eval: &EvalContext) -> Result<usize> {
+    /// The member that a row of the partitioned table belongs to, of those partitions that are not gone.
+    pub fn member_for(&self, row: &[Datum], eval: &EvalContext, is_gone: &dyn Fn(&TableDesc) -> bool) -> Result<usize> {
         let mut partitions = self.partitions.as_ref().expect("rows of other tables stay there");
         loop {
-            match partitions.part_for(row, eval)? {
-                Part::Member(member) => return Ok(*member),
-                Part::Partitions(below) => partitions = below,
+            let key = partitions.key_of(row, eval)?;
+            let part = partitions.find(&key)?.map(|part| &partitions.parts[part]);
+            match part.filter(|part| !is_gone(self.table_of(part))) {
+                Some(Part::Member(member)) => return Ok(*member),
+                Some(Part::Partitions(below)) => partitions = below,
+                None => return Err(partitions.missing(&key, eval)),
             }
+        }
+    }
+
+    /// The members that are some partitions, or lie below them.
+    pub fn members_in(&self, tables: &[Oid]) -> Vec<usize> {
+        let mut found = Vec::new();
+        let mut left: Vec<(&Partitions, bool)> = self.partitions.iter().map(|all| (all, false)).collect();
+        while let Some((partitions, is_within)) = left.pop() {
+            for part in &partitions.parts {
+                let is_within = is_within || tables.contains(&self.table_of(part).id);
+                match part {
+                    Part::Member(member) => found.extend(is_within.then_some(*member)),
+                    Part::Partitions(below) => left.push((&**below, is_within)),
+                }
+            }
+        }
+        found
+    }
+
+    fn table_of<'a>(&'a self, part: &'a Part) -> &'a TableDesc {
+        match part {
+            Part::Member(member) => &self.members[*member].table,
+            Part::Partitions(below) => &below.table,
         }
     }
 }
@@ -151,7 +177,7 @@ pub fn tells_table(schema: &[OutputColumn], table: &TableDesc) -> bool {
 impl Family {
     /// Whether a row of the partition at `place` belongs there. One that belongs nowhere does not.
     pub fn holds(&self, place: usize, row: &[Datum], eval: &EvalContext) -> bool {
-        let found = self.member_for(&self.members[place].seen_row(row), eval);
+        let found = self.member_for(&self.members[place].seen_row(row), eval, &|_| false);
         found.is_ok_and(|found| found == place)
     }
 }
@@ -214,14 +240,6 @@ impl Partitions {
     /// The key of a row: its values.
     pub fn key_of(&self, row: &[Datum], eval: &EvalContext) -> Result<Vec<Datum>> {
         self.values.iter().map(|value| value.eval_row(eval, row)).collect()
-    }
-
-    fn part_for(&self, row: &[Datum], eval: &EvalContext) -> Result<&Part> {
-        let key = self.key_of(row, eval)?;
-        match self.find(&key)? {
-            Some(part) => Ok(&self.parts[part]),
-            None => Err(self.missing(&key, eval)),
-        }
     }
 
     /// The partition for a key.

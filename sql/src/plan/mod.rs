@@ -78,6 +78,8 @@ pub struct PlanSettings {
     pub row_security: RowSecurity,
     /// What others have done is taken over (`session_replication_role`), with what their triggers and rules did.
     pub is_replica: bool,
+    /// Partitions that are leaving, and are neither read nor filled by way of their parents any more.
+    pub detached: Vec<Oid>,
 }
 
 /// What becomes of rows that policies hold back.
@@ -121,6 +123,7 @@ impl Default for PlanSettings {
             role: 0,
             row_security: RowSecurity::default(),
             is_replica: false,
+            detached: Vec::new(),
         }
     }
 }

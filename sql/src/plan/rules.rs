@@ -19,6 +19,8 @@ pub struct Rules {
     pub own: BTreeMap<Oid, TableRules>,
     /// Tables that are changed with others as one.
     pub families: Vec<Arc<Family>>,
+    /// Partitions of those that take no more rows, as they are leaving.
+    pub detached: Vec<Oid>,
     /// Partitions that the statement names, with the partitioned table and their place there.
     pub homes: Vec<(Oid, Arc<Family>, usize)>,
     /// Conditions that rows must meet that the statement itself writes to a table, through views of these names.

@@ -12,6 +12,7 @@ use cairn_txn::TxnError;
 
 use super::{ResultSink, Session};
 use crate::ast::{AlterAction, AlterTable};
+use crate::catalog::Oid;
 use crate::ddl::{Unfilled, online};
 use crate::plan::Utility;
 use crate::{Result, SqlError, SqlState};
@@ -32,6 +33,8 @@ enum Step<'a> {
     Change(&'a Utility),
     /// An index is used that was filled.
     Complete(&'a Unfilled),
+    /// A partition that is leaving is taken out of its parent.
+    Detach(Oid),
 }
 
 /// Whether a schema change gives way to others.
@@ -61,6 +64,10 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<String> {
         let tag = self.step_aside(Step::Change(utility), sink).await?;
+        if let Some(partition) = self.txn.as_deref().and_then(|txn| txn.changes.detaching) {
+            self.commit().await?;
+            self.step_aside(Step::Detach(partition), sink).await?;
+        }
         let unfilled = self.txn.as_deref().map_or_else(Vec::new, |txn| txn.changes.unfilled.clone());
         for index in &unfilled {
             self.commit().await?;
@@ -84,6 +91,7 @@ impl Session {
             let outcome = match step {
                 Step::Change(utility) => self.change_schema(utility, sink).await,
                 Step::Complete(filled) => self.complete_index(filled).await,
+                Step::Detach(partition) => self.complete_detach(partition).await,
             };
             let waited = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(start));
             let is_locked = |error: &SqlError| error.state() == SqlState::LOCK_NOT_AVAILABLE;
@@ -103,6 +111,15 @@ impl Session {
             }
         }
         Err(TxnError::Canceled.into())
+    }
+
+    async fn complete_detach(&mut self, partition: Oid) -> Result<String> {
+        let (node, means) = (self.node.clone(), self.means_of_ddl());
+        let txn = self.txn.as_deref_mut().expect("the caller opened one");
+        txn.txn.begin_statement().await?;
+        means.ddl(&node, txn, "ALTER TABLE").complete_detach(partition).await?;
+        txn.statements += 1;
+        Ok(String::new())
     }
 
     async fn complete_index(&mut self, filled: &Unfilled) -> Result<String> {

@@ -25,8 +25,12 @@ impl Session {
         let past = self.txn.as_ref().and_then(|t| t.past.clone());
         let version = past.as_ref().map_or_else(|| self.present_changes().version(base), |past| past.version);
         let generation = self.settings.generation();
-        let current =
-            self.derived.as_ref().is_some_and(|d| d.generation == generation && d.version == version);
+        let current = self.derived.as_ref().is_some_and(|d| {
+            let leaving = d.view.catalog.leaving();
+            d.generation == generation
+                && d.version == version
+                && (leaving.is_empty() || d.detached == self.detached(leaving))
+        });
         if !current {
             let base = self.node.catalog_of(self.database.id);
             let catalog = past.unwrap_or_else(|| self.present_changes().apply(&base));
@@ -57,10 +61,11 @@ impl Session {
                 ["enable_seqscan", "enable_indexscan", "enable_hashjoin", "enable_nestloop", "row_security"];
             let flags = flags.iter().map(|flag| self.settings.flag(flag)).chain([self.settings.is_replica()]);
             let flags: String = flags.map(|is_on| if is_on { '1' } else { '0' }).collect();
+            let detached = self.detached(catalog.leaving());
             // Constants are read by the planner: formats and time zone are part of the key. So are the roles themselves:
             // who is only called like one must not get its plans, whose rights are not looked at again.
             let environment = format!(
-                "{}\0{}\0{flags}\0{} {}\0{} {}\0{text:?}",
+                "{}\0{}\0{flags}{detached:?}\0{} {}\0{} {}\0{text:?}",
                 self.database.id,
                 search_path.join("\0"),
                 acting.current.id,
@@ -98,6 +103,7 @@ impl Session {
                 view,
                 text: Arc::new(text),
                 environment,
+                detached,
             });
         }
         self.derived.as_ref().expect("just made")
@@ -123,6 +129,7 @@ impl Session {
                 false => RowSecurity::Refuses,
             },
             is_replica: self.settings.is_replica(),
+            detached: self.derived().detached.clone(),
         }
     }
 

@@ -302,6 +302,8 @@ struct Derived {
     text: Arc<TextContext>,
     /// Part of the plan cache's key.
     environment: Arc<str>,
+    /// See [`Session::detached`].
+    detached: Vec<Oid>,
 }
 
 impl Session {

@@ -50,6 +50,8 @@ pub struct Transaction {
     pub(super) changes: SchemaChanges,
     /// The catalog of its time, where that is past.
     pub(super) past: Option<Arc<Catalog>>,
+    /// REPEATABLE READ: the partitions that were leaving when it began.
+    leaving: Vec<Oid>,
     savepoints: Vec<Named>,
     /// Settings before it.
     saved: Saved,
@@ -148,6 +150,7 @@ impl Session {
             is_watched: false,
             changes: self.resting.clone(),
             past: None,
+            leaving: leaving_for(&self.node, level(modes.isolation)),
             savepoints: Vec::new(),
             saved,
             start: self.now(),
@@ -172,6 +175,23 @@ impl Session {
     /// string, behind others of a pipeline.
     pub(super) fn in_block(&self) -> bool {
         self.txn.as_ref().is_some_and(|txn| txn.shared)
+    }
+
+    /// Those of the partitions that are `leaving` which are no part of their parents any more for the open transaction, or for one
+    /// that begins now.
+    pub(super) fn detached(&self, leaving: &[Oid]) -> Vec<Oid> {
+        if leaving.is_empty() {
+            return Vec::new();
+        }
+        let txn = self.txn.as_deref();
+        let isolation = txn.map_or_else(|| level(self.settings.default_modes().isolation), |txn| txn.options.isolation);
+        match (isolation, txn) {
+            (Isolation::Serializable, _) => Vec::new(),
+            (Isolation::RepeatableRead, Some(txn)) => {
+                leaving.iter().copied().filter(|id| txn.leaving.contains(id)).collect()
+            }
+            _ => leaving.to_vec(),
+        }
     }
 
     /// Refuses a statement that acts outside of transactions where it would share one.
@@ -220,6 +240,7 @@ impl Session {
         txn.options.read_only = wanted.read_only;
         if txn.options.isolation != isolation {
             txn.options.isolation = isolation;
+            txn.leaving = leaving_for(&self.node, isolation);
             txn.start_over(self.node.db().begin(txn.options.clone()));
         }
         self.enter_modes(wanted);
@@ -694,6 +715,11 @@ impl Transaction {
         self.locked.clear();
         (self.unlocked, self.is_watched) = (None, false);
     }
+}
+
+/// See [`Transaction::leaving`].
+fn leaving_for(node: &SqlNode, isolation: Isolation) -> Vec<Oid> {
+    if isolation == Isolation::RepeatableRead { node.catalog().leaving().to_vec() } else { Vec::new() }
 }
 
 fn find_savepoint(savepoints: &[Named], name: &str) -> Result<usize> {

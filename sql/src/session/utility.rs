@@ -988,7 +988,8 @@ fn strength(utility: &Utility) -> LockStrength {
         | AlterAction::SetColumnStorage { storage: ColumnStorage::Statistics(_), .. }
         | AlterAction::SetOptions(_)
         | AlterAction::ResetOptions(_)
-        | AlterAction::ClusterOn(_) => LockStrength::ShareUpdateExclusive,
+        | AlterAction::ClusterOn(_)
+        | AlterAction::DetachPartition { concurrently: true, .. } => LockStrength::ShareUpdateExclusive,
         _ => LockStrength::SchemaChange,
     };
     match utility {

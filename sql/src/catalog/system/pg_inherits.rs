@@ -8,18 +8,18 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let row = |child: u32, parent: u32, number: i32| {
+    let row = |child: u32, parent: u32, number: i32, is_leaving: bool| {
         VIEW.row(&[
             ("inhrelid", oid(child)),
             ("inhparent", oid(parent)),
             ("inhseqno", int4(number)),
-            ("inhdetachpending", flag(false)),
+            ("inhdetachpending", flag(is_leaving)),
         ])
     };
     let mut rows = Vec::new();
     for table in source.relations() {
-        rows.extend(table.parents.iter().zip(1..).map(|(parent, number)| row(table.id, *parent, number)));
-        rows.extend(table.indexes.iter().filter_map(|index| Some(row(index.id, index.parent?, 1))));
+        rows.extend(table.parents.iter().zip(1..).map(|(parent, number)| row(table.id, *parent, number, table.is_leaving)));
+        rows.extend(table.indexes.iter().filter_map(|index| Some(row(index.id, index.parent?, 1, false))));
     }
     rows
 }
