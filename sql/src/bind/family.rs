@@ -21,7 +21,9 @@ fn check_still_alike(table: &TableDesc, child: &TableDesc) -> Result<()> {
                 "temporary table \"{}\" lacks column \"{}\" as another session has given it to \"{}\"",
                 child.name, column.name, table.name
             );
-            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint("Drop the temporary table."));
+            return Err(
+                SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint("Drop the temporary table.")
+            );
         }
     }
     Ok(())

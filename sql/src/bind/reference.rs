@@ -350,7 +350,12 @@ impl Binder<'_> {
             returning: Vec::new(),
         };
         // Those of the statement are not of this one. The rows of a partition that is leaving refer to something all the same.
-        let settings = PlanSettings { values: None, variables: None, detached: Vec::new(), ..self.settings.without_policies() };
+        let settings = PlanSettings {
+            values: None,
+            variables: None,
+            detached: Vec::new(),
+            ..self.settings.without_policies()
+        };
         // It is the catalog that names the table: who changes the other one need not be able to.
         let plan =
             Binder::new(self.catalog, &settings, &types).stored(|binder| binder.plain_delete(&delete))?;

@@ -530,7 +530,8 @@ impl Ddl<'_> {
                 }
             } else if position > 0 {
                 // REPEATABLE READ could not read what is written anew.
-                let may_move = table.indexes[0].name.is_empty() && self.isolation != Isolation::RepeatableRead;
+                let may_move =
+                    table.indexes[0].name.is_empty() && self.isolation != Isolation::RepeatableRead;
                 stays |= !may_move;
                 if may_move && let Some(old) = self.lock(table.id).await? {
                     self.check_idle(&old)?;

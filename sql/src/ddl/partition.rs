@@ -431,8 +431,10 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         let Some(leaving) = catalog.children(table.id).find(|child| child.is_leaving) else { return Ok(()) };
         let (name, schema, of) = (&leaving.name, catalog.schema_name(table.schema), &table.name);
-        Err(not_in_state(format!("partition \"{name}\" already pending detach in partitioned table \"{schema}.{of}\""))
-            .hint(FINALIZE))
+        Err(not_in_state(format!(
+            "partition \"{name}\" already pending detach in partitioned table \"{schema}.{of}\""
+        ))
+        .hint(FINALIZE))
     }
 
     /// A partition becomes a table by itself. Both are locked.
@@ -505,7 +507,12 @@ impl Ddl<'_> {
     }
 
     /// Fails where rows refer to some of what was a partition in `catalog`.
-    async fn check_detached(&mut self, catalog: &Catalog, parent: &TableDesc, partition: &TableDesc) -> Result<()> {
+    async fn check_detached(
+        &mut self,
+        catalog: &Catalog,
+        parent: &TableDesc,
+        partition: &TableDesc,
+    ) -> Result<()> {
         let above = catalog.ancestors(parent).into_iter().chain([parent.id]).filter_map(|id| catalog.get(id));
         let keys: Vec<(Oid, Oid, String)> = above
             .flat_map(|above| above.referenced_by.iter().map(move |child| (above, *child)))

@@ -127,7 +127,8 @@ impl TableWriter {
     pub fn place(&self, row: &[Datum], eval: &EvalContext) -> Result<Option<usize>> {
         match &self.members {
             Some(members) if members.family.partitions.is_some() => {
-                let place = members.family.member_for(row, eval, &|part| members.rules.detached.contains(&part.id));
+                let place =
+                    members.family.member_for(row, eval, &|part| members.rules.detached.contains(&part.id));
                 place.map(Some).map_err(|error| self.discreet(error))
             }
             _ => Ok(None),

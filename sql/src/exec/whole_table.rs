@@ -69,12 +69,18 @@ impl WholeTable {
     }
 
     /// The same in the order of another index, which has one entry for each row.
-    pub async fn open_by(txn: &mut Txn, table: &TableDesc, columns: &[usize], index: usize) -> Result<WholeTable> {
+    pub async fn open_by(
+        txn: &mut Txn,
+        table: &TableDesc,
+        columns: &[usize],
+        index: usize,
+    ) -> Result<WholeTable> {
         let layout = Arc::new(TableLayout::new(table));
         let decoder = Arc::new(Decoder::of_rows(table, &layout, columns));
         let start = Bytes::copy_from_slice(&layout.indexes[index].prefix);
         let end = Bytes::copy_from_slice(&key::index_end(layout.indexes[index].id));
-        let (rest, order) = (Some(Scan { start, end, reverse: false }), Order { layout, index, keys: Vec::new() });
+        let (rest, order) =
+            (Some(Scan { start, end, reverse: false }), Order { layout, index, keys: Vec::new() });
         Ok(WholeTable { decoder, rest, parallel: None, order: Some(order), at: txn.newest().await? })
     }
 
@@ -102,7 +108,12 @@ impl WholeTable {
 
 impl Order {
     /// The next rows; `rest`: the entries that were not read yet.
-    async fn next(&mut self, txn: &mut Txn, rest: &mut Option<Scan>, decoder: &Decoder) -> Result<Option<Batch>> {
+    async fn next(
+        &mut self,
+        txn: &mut Txn,
+        rest: &mut Option<Scan>,
+        decoder: &Decoder,
+    ) -> Result<Option<Batch>> {
         while self.keys.is_empty() {
             let Some(scan) = rest.take() else { return Ok(None) };
             let (layout, keys, mut failure) = (&self.layout, &mut self.keys, None);

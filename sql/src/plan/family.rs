@@ -129,7 +129,12 @@ impl Family {
     }
 
     /// The member that a row of the partitioned table belongs to, of those partitions that are not gone.
-    pub fn member_for(&self, row: &[Datum], eval: &EvalContext, is_gone: &dyn Fn(&TableDesc) -> bool) -> Result<usize> {
+    pub fn member_for(
+        &self,
+        row: &[Datum],
+        eval: &EvalContext,
+        is_gone: &dyn Fn(&TableDesc) -> bool,
+    ) -> Result<usize> {
         let mut partitions = self.partitions.as_ref().expect("rows of other tables stay there");
         loop {
             let key = partitions.key_of(row, eval)?;

@@ -25,6 +25,17 @@ impl Session {
         }
     }
 
+    /// PREPARE in a transaction keeps the tables as they are until that ends.
+    pub(super) async fn lock_prepared(&mut self, prepared: &Prepared) -> Result<()> {
+        let Some(compiled) = self.compile_prepared(prepared).await? else { return Ok(()) };
+        let txn = self.txn.as_deref_mut().filter(|txn| txn.past.is_none());
+        let (Some(executable), Some(txn)) = (&compiled.query, txn) else { return Ok(()) };
+        for (table, strength) in executable.locks(false) {
+            txn.lock_relation(table, strength).await?;
+        }
+        Ok(())
+    }
+
     /// The values of EXECUTE's arguments, as these types.
     pub(super) async fn execute_arguments(
         &mut self,

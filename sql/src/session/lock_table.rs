@@ -90,7 +90,8 @@ impl Session {
         }
         // Statements that name a table have its lock, not those of what inherits from it. Weaker modes keep none of them out.
         let catalog = self.derived().view.catalog.clone();
-        let mut all = if mode.strength >= LockStrength::Share { catalog.ancestors(relation) } else { Vec::new() };
+        let mut all =
+            if mode.strength >= LockStrength::Share { catalog.ancestors(relation) } else { Vec::new() };
         all.push(relation.id);
         if !mode.only {
             all.extend(catalog.descendants(relation.id));

@@ -365,7 +365,8 @@ impl Session {
         if outcome.is_ok()
             && executable.plan.changes_rows
             && !self.routines.is_inside()
-            && let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.explicit && txn.savepoint_count() == 0)
+            && let Some(txn) =
+                self.txn.as_deref_mut().filter(|txn| txn.explicit && txn.savepoint_count() == 0)
         {
             txn.txn.foresee()?;
         }

@@ -184,7 +184,8 @@ impl Session {
             return Vec::new();
         }
         let txn = self.txn.as_deref();
-        let isolation = txn.map_or_else(|| level(self.settings.default_modes().isolation), |txn| txn.options.isolation);
+        let isolation =
+            txn.map_or_else(|| level(self.settings.default_modes().isolation), |txn| txn.options.isolation);
         match (isolation, txn) {
             (Isolation::Serializable, _) => Vec::new(),
             (Isolation::RepeatableRead, Some(txn)) => {

@@ -160,6 +160,9 @@ impl Session {
                 let origin = Some(Origin::new(sent.clone(), true, self.now()));
                 let (statement, text) = ((**statement).clone(), work.text.clone());
                 let prepared = self.make_prepared(Some(statement), text, types.clone(), origin).await?;
+                if self.in_block() {
+                    Box::pin(self.lock_prepared(&prepared)).await?;
+                }
                 self.statements.put(name.name.clone(), prepared);
                 "PREPARE".into()
             }

@@ -28,7 +28,8 @@ impl Txn {
         // Only there all is at hand.
         let Some(here) = self.participant.here().filter(|_| !self.db.is_apart()) else { return Ok(()) };
         let (leaseholder, after) = (&here.leaseholder, self.read_ts);
-        let others = self.buffer.iter().map(|(key, entry)| leaseholder.cache.max_read(key, entry.hash, after));
+        let others =
+            self.buffer.iter().map(|(key, entry)| leaseholder.cache.max_read(key, entry.hash, after));
         let upto = others.fold(after, Timestamp::max);
         if upto == after {
             return Ok(());

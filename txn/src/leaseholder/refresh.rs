@@ -105,7 +105,11 @@ impl Leaseholder {
 
     /// Fails where it is known that something read at `after` has changed up to `upto`. Unlike a refresh it proves nothing: what
     /// is in flight is not waited for, and others may still write there.
-    pub fn check_unchanged(&self, reads: &ReadSet, (after, upto): (Timestamp, Timestamp)) -> Result<(), TxnError> {
+    pub fn check_unchanged(
+        &self,
+        reads: &ReadSet,
+        (after, upto): (Timestamp, Timestamp),
+    ) -> Result<(), TxnError> {
         let check = |start: &[u8], end: &[u8]| -> Result<(), TxnError> {
             let found = mvcc::changed_in(self.engine(), start, end, after, upto)?;
             found.map_or(Ok(()), |key| Err(self.told_who(changed(&key))))

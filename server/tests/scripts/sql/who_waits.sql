@@ -59,3 +59,17 @@ INSERT INTO years VALUES (1);
 
 --! session main
 COMMIT;
+
+-- PREPARE holds the tables of its statement.
+
+BEGIN;
+
+PREPARE add (text) AS INSERT INTO queue (what) VALUES ($1);
+
+--! session other
+ALTER TABLE queue DROP COLUMN what;
+
+--! session main
+EXECUTE add ('second');
+
+COMMIT;

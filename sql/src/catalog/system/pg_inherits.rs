@@ -18,7 +18,13 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     };
     let mut rows = Vec::new();
     for table in source.relations() {
-        rows.extend(table.parents.iter().zip(1..).map(|(parent, number)| row(table.id, *parent, number, table.is_leaving)));
+        rows.extend(
+            table
+                .parents
+                .iter()
+                .zip(1..)
+                .map(|(parent, number)| row(table.id, *parent, number, table.is_leaving)),
+        );
         rows.extend(table.indexes.iter().filter_map(|index| Some(row(index.id, index.parent?, 1, false))));
     }
     rows
