@@ -57,9 +57,8 @@ pub enum Target {
     Portal,
 }
 
-/// A decoded message.
+/// A decoded message. It is moved several times, and so has no room of its own for values.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant)] // lives on the stack for one dispatch: a box would cost an allocation per message
 pub enum Message<'a> {
     Query { sql: &'a str },
     Parse { name: &'a str, sql: &'a str, types: SmallVec<[u32; 8]> },
@@ -83,7 +82,7 @@ pub struct Bind<'a> {
     pub portal: &'a str,
     pub statement: &'a str,
     pub parameter_formats: SmallVec<[Format; 8]>,
-    pub parameters: SmallVec<[Option<Bytes>; 8]>,
+    pub parameters: Vec<Option<Bytes>>,
     pub result_formats: SmallVec<[Format; 8]>,
 }
 
@@ -92,7 +91,7 @@ pub struct Bind<'a> {
 pub struct Call {
     pub function: u32,
     pub formats: SmallVec<[Format; 8]>,
-    pub args: SmallVec<[Option<Bytes>; 8]>,
+    pub args: Vec<Option<Bytes>>,
     pub result_format: Format,
 }
 
@@ -224,9 +223,10 @@ impl<'a> Body<'a> {
     }
 
     /// Values, which are parts of the whole body.
-    fn values(&mut self, whole: &Bytes) -> Result<SmallVec<[Option<Bytes>; 8]>, SqlError> {
+    fn values(&mut self, whole: &Bytes) -> Result<Vec<Option<Bytes>>, SqlError> {
         let count = self.u16()?;
-        let mut values = SmallVec::new();
+        // Each takes four bytes at least.
+        let mut values = Vec::with_capacity(usize::from(count).min(self.rest.len() / 4));
         for _ in 0..count {
             values.push(match self.u32()? as i32 {
                 -1 => None,

@@ -159,13 +159,14 @@ where
             Err(error) if error.state() == SqlState::PROTOCOL_VIOLATION => return Err(Ending::Fatal(error)),
             Err(error) => return Box::pin(self.refuse(frame.kind, error)).await,
         };
-        self.answer(message, &frame).await?;
+        self.answer(&message, &frame).await?;
+        drop(message);
         drop(frame);
         self.reader.done();
         Ok(())
     }
 
-    async fn answer(&mut self, message: Message<'_>, frame: &Frame) -> Result<(), Ending> {
+    async fn answer(&mut self, message: &Message<'_>, frame: &Frame) -> Result<(), Ending> {
         match message {
             Message::Terminate => Err(Ending::Quiet),
             Message::Password => Err(Ending::Fatal(frontend::violation("invalid frontend message type 112"))),
@@ -216,11 +217,11 @@ where
         self.copy_in(outcome).await
     }
 
-    async fn call(&mut self, call: Call) -> Result<(), Failure> {
+    async fn call(&mut self, call: &Call) -> Result<(), Failure> {
         let Call { function, formats, args, result_format } = call;
         let (result, cause) = {
             let watch = watching(&self.session, &self.handle, &self.cancel, &self.completed);
-            let called = self.session.call(function, &formats, &args, result_format, &mut self.output);
+            let called = self.session.call(*function, formats, args, *result_format, &mut self.output);
             watch::run(pin!(called), &mut self.reader, watch).await
         };
         let value = self.settle(result, cause)?;
@@ -228,13 +229,13 @@ where
         Ok(())
     }
 
-    async fn extended(&mut self, message: Message<'_>, frame: &Frame) -> Result<(), Failure> {
+    async fn extended(&mut self, message: &Message<'_>, frame: &Frame) -> Result<(), Failure> {
         let watch = watching(&self.session, &self.handle, &self.cancel, &self.completed);
         match message {
             Message::Parse { name, sql, types } => {
                 self.statement = text_of(frame, sql);
                 let (result, cause) = {
-                    let statement = pin!(self.session.parse(name, sql, &types));
+                    let statement = pin!(self.session.parse(name, sql, types));
                     watch::run(statement, &mut self.reader, watch).await
                 };
                 self.settle(result, cause)?;
@@ -245,9 +246,9 @@ where
                     let statement = pin!(self.session.bind(
                         portal,
                         statement,
-                        &parameter_formats,
-                        &parameters,
-                        &result_formats
+                        parameter_formats,
+                        parameters,
+                        result_formats
                     ));
                     watch::run(statement, &mut self.reader, watch).await
                 };
@@ -270,7 +271,7 @@ where
             }
             Message::Execute { portal, max_rows } => {
                 let (result, cause) = {
-                    let statement = pin!(self.session.execute(portal, max_rows, &mut self.output));
+                    let statement = pin!(self.session.execute(portal, *max_rows, &mut self.output));
                     watch::run(statement, &mut self.reader, watch).await
                 };
                 let outcome = self.settle(result, cause)?;
