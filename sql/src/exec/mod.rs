@@ -178,7 +178,7 @@ impl Operator for Metered {
 }
 
 async fn reserve_sequences(cx: &Context<'_>, sequences: &[Oid], rows: u64) -> Result<()> {
-    if sequences.is_empty() { Ok(()) } else { reserve(cx.node, cx.eval, sequences, rows).await }
+    if sequences.is_empty() { Ok(()) } else { Box::pin(reserve(cx.node, cx.eval, sequences, rows)).await }
 }
 
 /// Sees to it that each of `sequences` has a value for every one of `rows` rows at hand, since

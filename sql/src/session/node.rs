@@ -485,7 +485,7 @@ impl SqlNode {
     pub async fn new_row_ids(&self, n: u64) -> Result<u64> {
         match self.row_ids.try_take(n) {
             Some(first) => Ok(first),
-            None => self.row_ids.take(&self.db, n).await,
+            None => Box::pin(self.row_ids.take(&self.db, n)).await,
         }
     }
 

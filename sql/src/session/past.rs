@@ -94,7 +94,7 @@ impl Session {
         }
         self.ensure_transaction();
         match self.named_time(statement)? {
-            Some(ts) => self.enter_past(ts).await,
+            Some(ts) => Box::pin(self.enter_past(ts)).await,
             None => Ok(()),
         }
     }

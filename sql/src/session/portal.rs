@@ -399,7 +399,7 @@ impl Session {
             return Ok(super::Outcome::Done);
         }
         portal.state = PortalState::Done;
-        Box::pin(self.enter_named_past(&statement)).await?;
+        self.enter_named_past(&statement).await?;
         let version = self.derived().version;
         let compiled = portal.compiled.clone().filter(|c| c.version == version);
         let (params, formats) = (portal.params.clone(), portal.formats.clone());

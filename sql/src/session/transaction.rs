@@ -246,7 +246,7 @@ impl Session {
         }
         self.enter_modes(wanted);
         match as_of {
-            Some(ts) => self.enter_past(ts).await,
+            Some(ts) => Box::pin(self.enter_past(ts)).await,
             None => Ok(()),
         }
     }

@@ -59,11 +59,11 @@ impl Session {
     async fn carry_out(&mut self, work: Work, sink: &mut dyn ResultSink, last: bool) -> Result<Outcome> {
         let compiled = match &work.compiled {
             Some(compiled) => compiled.clone(),
-            None => self.compile_statement(&work.statement, &[], None).await?,
+            None => Box::pin(self.compile_statement(&work.statement, &[], None)).await?,
         };
         let utility =
             utility_of(&compiled).ok_or_else(|| SqlError::new(SqlState::INTERNAL, "not a utility"))?;
-        let (simple, text, began) = (work.is_simple, work.text.clone(), self.nanos());
+        let (text, began) = (work.text.clone(), self.nanos());
         let tag = match utility {
             Utility::Begin(modes) => {
                 self.begin(modes, sink).await?;
@@ -77,6 +77,36 @@ impl Session {
             Utility::Rollback { chain } => {
                 self.end(sink, *chain, true).await?;
                 "ROLLBACK".into()
+            }
+            Utility::Copy(copy) => return Box::pin(self.copy(copy, sink, last)).await,
+            // The ends of each transaction need not make room for these.
+            _ => Box::pin(self.carry_out_other(utility, &compiled, work, sink)).await?,
+        };
+        if last && self.txn.as_ref().is_some_and(|t| !t.explicit) {
+            self.try_commit(false).await?;
+        }
+        self.tell_notices(sink);
+        // What EXECUTE runs has been counted.
+        if !matches!(utility, Utility::Prepare { .. } | Utility::Execute(_) | Utility::Deallocate(_)) {
+            let rows = tag.strip_prefix("SELECT ").or_else(|| tag.strip_prefix("FETCH "));
+            self.note_utility_taken(&text, began, rows.and_then(|rows| rows.parse().ok()).unwrap_or(0));
+        }
+        sink.complete(&tag);
+        Ok(Outcome::Done)
+    }
+
+    /// What neither begins nor ends a transaction, and is no COPY; returns its tag.
+    async fn carry_out_other(
+        &mut self,
+        utility: &Utility,
+        compiled: &Arc<Compiled>,
+        work: Work,
+        sink: &mut dyn ResultSink,
+    ) -> Result<String> {
+        let simple = work.is_simple;
+        Ok(match utility {
+            Utility::Begin(_) | Utility::Commit { .. } | Utility::Rollback { .. } | Utility::Copy(_) => {
+                unreachable!("the caller carries them out")
             }
             Utility::Savepoint(name) => {
                 self.savepoint(&name.name)?;
@@ -148,7 +178,6 @@ impl Session {
                 }
                 "EXPLAIN".into()
             }
-            Utility::Copy(copy) => return self.copy(copy, sink, last).await,
             Utility::Prepare { name, types, statement } => {
                 if self.statements.has(&name.name) {
                     return Err(SqlError::new(
@@ -276,7 +305,7 @@ impl Session {
             }
             Utility::AlterTable(alter) if detaches_aside(alter) => {
                 self.check_alone("ALTER TABLE ... DETACH CONCURRENTLY")?;
-                Box::pin(self.schema_change_as_bound(&compiled, &work, sink)).await?
+                Box::pin(self.schema_change_as_bound(compiled, &work, sink)).await?
             }
             Utility::CreateSchema(new) => Box::pin(self.create_schema(utility, new, sink)).await?,
             Utility::CreateExtension(_)
@@ -328,19 +357,8 @@ impl Session {
             | Utility::Truncate(_)
             | Utility::Reindex(_)
             | Utility::AlterTable(_)
-            | Utility::Role(_) => Box::pin(self.schema_change_as_bound(&compiled, &work, sink)).await?,
-        };
-        if last && self.txn.as_ref().is_some_and(|t| !t.explicit) {
-            self.try_commit(false).await?;
-        }
-        self.tell_notices(sink);
-        // What EXECUTE runs has been counted.
-        if !matches!(utility, Utility::Prepare { .. } | Utility::Execute(_) | Utility::Deallocate(_)) {
-            let rows = tag.strip_prefix("SELECT ").or_else(|| tag.strip_prefix("FETCH "));
-            self.note_utility_taken(&text, began, rows.and_then(|rows| rows.parse().ok()).unwrap_or(0));
-        }
-        sink.complete(&tag);
-        Ok(Outcome::Done)
+            | Utility::Role(_) => Box::pin(self.schema_change_as_bound(compiled, &work, sink)).await?,
+        })
     }
 
     /// COMMIT and ROLLBACK.
