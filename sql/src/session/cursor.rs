@@ -217,7 +217,7 @@ impl Session {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
                 .detail(format!("{which} cursors must be READ ONLY.")));
         }
-        if self.cursors.contains(name) || self.portals.contains_key(name) {
+        if self.cursors.contains(name) || self.portals.contains_key(name.as_str()) {
             let message = format!("cursor \"{name}\" already exists");
             return Err(SqlError::new(SqlState::DUPLICATE_CURSOR, message));
         }
@@ -288,7 +288,7 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<u64> {
         let name = &fetch.cursor.name;
-        if !self.cursors.contains(name) && self.portals.contains_key(name) {
+        if !self.cursors.contains(name) && self.portals.contains_key(name.as_str()) {
             return Box::pin(self.move_portal(fetch, sink)).await;
         }
         let mut cursor = self.cursors.open.remove(name).ok_or_else(|| no_cursor(name))?;

@@ -247,7 +247,8 @@ pub struct Session {
     cancel: CancelToken,
     txn: Option<Box<Transaction>>,
     statements: Statements,
-    portals: BTreeMap<String, Box<Portal>>,
+    /// By names that lie somewhere also when they are empty, as most are: `memcmp` takes ten times as long for an empty `String`.
+    portals: BTreeMap<Arc<str>, Box<Portal>>,
     cursors: Cursors,
     /// Number of the portal bound last.
     last_portal: u64,
@@ -436,10 +437,10 @@ impl Session {
 
     /// `idle_session_timeout`, or `idle_in_transaction_session_timeout` within a transaction.
     pub fn idle_timeout(&self) -> Option<Duration> {
-        self.settings.timeout(match self.status() {
-            TransactionStatus::Idle => "idle_session_timeout",
-            _ => "idle_in_transaction_session_timeout",
-        })
+        match self.status() {
+            TransactionStatus::Idle => self.settings.timeout("idle_session_timeout"),
+            _ => self.settings.timeout("idle_in_transaction_session_timeout"),
+        }
     }
 
     /// `statement_timeout`.

@@ -311,7 +311,7 @@ impl Session {
             executes: self.recorded_steps(),
             state: PortalState::Fresh,
         });
-        self.portals.insert(name.to_owned(), portal);
+        self.portals.insert(name.into(), portal);
         Ok(())
     }
 
@@ -328,10 +328,10 @@ impl Session {
             // It is there still once the transaction goes on from a savepoint.
             self.check_not_failed(statement)?;
         }
-        let mut portal = self.portals.remove(name).expect("just seen");
+        let (name, mut portal) = self.portals.remove_entry(name).expect("just seen");
         let outcome = self.run_portal(&mut portal, max_rows, sink).await;
         if outcome.is_ok() && (self.txn.is_some() || portal.is_fresh()) {
-            self.portals.insert(name.to_owned(), portal);
+            self.portals.insert(name, portal);
         }
         outcome
     }
@@ -419,7 +419,7 @@ impl Session {
         };
         let count = count.filter(|_| fetch.skip).ok_or_else(refused)?;
         let name = &fetch.cursor.name;
-        let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
+        let (name, mut portal) = self.portals.remove_entry(name.as_str()).ok_or_else(|| no_portal(name))?;
         // The journal knows of portals by their Executes only.
         self.journal.give_up();
         if portal.is_fresh() {
@@ -439,7 +439,7 @@ impl Session {
             self.resume(running, plan, &[], count, sink).await?;
             (moved, running.skips) = (running.returned, false);
         }
-        self.portals.insert(name.clone(), portal);
+        self.portals.insert(name, portal);
         Ok(moved)
     }
 

@@ -87,7 +87,7 @@ pub enum Act {
 
 /// A portal as it was bound.
 pub struct Execute {
-    name: String,
+    name: Arc<str>,
     number: u64,
     prepared: Arc<Prepared>,
     compiled: Option<Arc<Compiled>>,
@@ -304,9 +304,9 @@ impl Session {
     pub(super) fn begin_execute(&mut self, name: &str, max_rows: u32) {
         let steps = self.recorded_steps();
         // One that was bound before others ran saw less than it would now.
-        let portal = self.portals.get(name).filter(|portal| portal.is_fresh() && portal.executes == steps);
-        let execute = portal.map(|portal| Execute {
-            name: name.to_owned(),
+        let portal = self.portals.get_key_value(name).filter(|(_, p)| p.is_fresh() && p.executes == steps);
+        let execute = portal.map(|(name, portal)| Execute {
+            name: name.clone(),
             number: portal.number,
             prepared: portal.prepared.clone(),
             compiled: portal.compiled.clone(),

@@ -1,9 +1,9 @@
 //! A session's prepared statements.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::portal::Prepared;
@@ -11,7 +11,7 @@ use crate::catalog::system::PreparedEntry;
 
 /// Prepared statements by name, that without a name under an empty one. Clones share them.
 #[derive(Clone, Default)]
-pub struct Statements(Arc<Mutex<BTreeMap<String, Arc<Prepared>>>>);
+pub struct Statements(Arc<Mutex<HashMap<String, Arc<Prepared>>>>);
 
 /// How a statement was prepared, and how it was run.
 #[derive(Debug)]
@@ -76,6 +76,8 @@ impl Statements {
                 custom_plans: origin.custom.load(Ordering::Relaxed),
             })
         };
-        all.iter().filter_map(entry).collect()
+        let mut entries: Vec<PreparedEntry> = all.iter().filter_map(entry).collect();
+        entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        entries
     }
 }

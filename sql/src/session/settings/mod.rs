@@ -182,8 +182,7 @@ impl Settings {
 
     /// The client's encoding, which each Bind asks for.
     pub fn encoding(&self) -> Encoding {
-        static POSITION: LazyLock<usize> = LazyLock::new(|| POSITIONS["client_encoding"]);
-        Encoding::numbered(self.current.known[*POSITION].number).unwrap_or_default()
+        Encoding::numbered(self.number("client_encoding")).unwrap_or_default()
     }
 
     /// Fails for a setting that only superusers change.
@@ -370,6 +369,7 @@ impl Settings {
     }
 
     /// A boolean setting. Who asks here names one of the table, as it stands there: each message of a client does.
+    #[inline]
     pub fn flag(&self, name: &'static str) -> bool {
         self.number(name) != 0
     }
@@ -380,8 +380,9 @@ impl Settings {
     }
 
     /// A number, in the setting's base unit.
+    #[inline]
     pub fn number(&self, name: &'static str) -> i64 {
-        self.current.known[POSITIONS[name]].number
+        self.current.known[position(name)].number
     }
 
     /// A text.
@@ -390,6 +391,7 @@ impl Settings {
     }
 
     /// A timeout; zero: none.
+    #[inline]
     pub fn timeout(&self, name: &'static str) -> Option<Duration> {
         let millis = self.number(name);
         (millis > 0).then(|| Duration::from_millis(millis as u64))
@@ -439,6 +441,28 @@ static DEFAULTS: LazyLock<Arc<Values>> = LazyLock::new(|| {
 /// Positions in [`DEFINITIONS`] by the names that stand there.
 static POSITIONS: LazyLock<HashMap<&'static str, usize>> =
     LazyLock::new(|| DEFINITIONS.iter().enumerate().map(|(position, d)| (d.name, position)).collect());
+
+/// Settings that each message or transaction asks for.
+const FREQUENT: [&str; 8] = [
+    "statement_timeout",
+    "idle_session_timeout",
+    "idle_in_transaction_session_timeout",
+    "lock_timeout",
+    "client_encoding",
+    "default_transaction_isolation",
+    "default_transaction_read_only",
+    "default_transaction_deferrable",
+];
+
+/// As [`POSITIONS`] has it. Which of the frequent ones a name is, the compiler finds out.
+#[inline(always)]
+fn position(name: &'static str) -> usize {
+    static OF_FREQUENT: LazyLock<[usize; FREQUENT.len()]> = LazyLock::new(|| FREQUENT.map(|name| POSITIONS[name]));
+    match FREQUENT.iter().position(|frequent| *frequent == name) {
+        Some(at) => OF_FREQUENT[at],
+        None => POSITIONS[name],
+    }
+}
 
 fn find(name: &str) -> Option<usize> {
     let name = match name {
