@@ -24,7 +24,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_txn::{Isolation, Savepoint, TxnError};
-use ring::digest::{Context, SHA256};
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use smallvec::SmallVec;
 
 use super::drawn::Draw;
 use super::plan_cache::Compiled;
@@ -41,8 +42,9 @@ const MOST_BYTES: usize = 1 << 20;
 /// Room for so many steps stays with an idle session.
 const KEPT_STEPS: usize = 16;
 
-/// SHA-256: who could make two answers look alike could make another one's transaction rest on what is not true.
-type Digest = [u8; 32];
+/// SHA-256: who could make two answers look alike could make another one's transaction rest on what is not true. An answer
+/// that is shorter than that, as most are, stands for itself.
+type Digest = SmallVec<[u8; SHA256_OUTPUT_LEN]>;
 
 /// The statements of the open transaction.
 #[derive(Default)]
@@ -259,12 +261,16 @@ fn is_conflict(error: &SqlError) -> bool {
 
 /// The digest of an answer, which began at `start` and perhaps ended with an error; `None`: some of it has been sent.
 fn digest(sink: &dyn ResultSink, start: usize, error: Option<&SqlError>) -> Option<Digest> {
+    let answer = sink.answered(start)?;
+    if error.is_none() && answer.len() < SHA256_OUTPUT_LEN {
+        return Some(Digest::from_slice(&answer));
+    }
     let mut hash = Context::new(&SHA256);
-    hash.update(&sink.answered(start)?);
+    hash.update(&answer);
     if let Some(error) = error {
         hash.update(format!("{:?}", error.fields()).as_bytes());
     }
-    Some(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    Some(Digest::from_slice(hash.finish().as_ref()))
 }
 
 /// What stands in `output`, which begins with the first of some answers, behind each of them.
