@@ -7,7 +7,6 @@ use smallvec::SmallVec;
 
 use super::context::EvalContext;
 use super::course::Wanted;
-use super::integer::Operation;
 use super::program::{AnyArray, Call, Computed, Node};
 use super::vector::check_value;
 use super::{Called, integer};
@@ -259,11 +258,9 @@ pub(super) fn is_true(node: &Node, context: &EvalContext, row: &[Datum]) -> Resu
             }
             Ok(true)
         }
-        Node::Call(call) => match call.integers {
-            Some(Operation::Compare(comparison)) => {
-                Ok(integer::holds(call, comparison, context, row)? == Some(true))
-            }
-            _ => Ok(truth(&*call_row(call, context, row)?) == Some(true)),
+        Node::Call(call) => match integer::holds(call, &context.params, row) {
+            Some(holds) => Ok(holds),
+            None => Ok(truth(&*call_row(call, context, row)?) == Some(true)),
         },
         _ => Ok(truth(&*eval(node, context, row)?) == Some(true)),
     }
@@ -331,8 +328,8 @@ fn compare_values(function: &Builtin, comparison: Comparison, left: &Datum, righ
 
 fn call_row<'a>(call: &'a Call, context: &'a EvalContext, row: &'a [Datum]) -> Result<Cow<'a, Datum>> {
     let function = call.function;
-    if let Some(operation) = call.integers {
-        return owned(integer::value(call, operation, context, row)?);
+    if let Some(value) = integer::value(call, &context.params, row) {
+        return owned(value);
     }
     if let (Kernel::Compare(comparison), [left, right]) = (function.kernel, call.args.as_slice()) {
         let left = eval(left, context, row)?;

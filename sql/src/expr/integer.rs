@@ -1,9 +1,9 @@
 //! Operations over integers, row by row, without a datum for each of their parts: what loops in PL/pgSQL consist of.
+//!
+//! Only numbers go from part to part, which stay in registers. Where an operand is NULL, or a result does not fit, there is
+//! none: nothing has happened then, and the functions themselves say what is the matter.
 
-use super::context::EvalContext;
-use super::evaluate::{eval, param};
 use super::program::{Call, Node};
-use crate::Result;
 use crate::func::{Builtin, Comparison, Kernel};
 use crate::types::{Datum, TypeKind};
 
@@ -37,94 +37,69 @@ impl Operation {
     }
 }
 
-/// The value of an integer expression; `None`: NULL.
-fn integer(node: &Node, context: &EvalContext, row: &[Datum]) -> Result<Option<i64>> {
+/// Whether a node can be an operand: getting its value does nothing else, and takes next to no time.
+pub(super) fn is_operand(node: &Node) -> bool {
     match node {
-        Node::Const(value, _) => Ok(value.as_i64()),
-        Node::Param(index, _) => Ok(param(context, *index)?.as_i64()),
-        Node::Column(index, _) => Ok(row[*index].as_i64()),
-        Node::Call(call) => match call.integers {
-            Some(operation) if !matches!(operation, Operation::Compare(_)) => {
-                compute(call, operation, context, row)
-            }
-            _ => Ok(eval(node, context, row)?.as_i64()),
-        },
-        _ => Ok(eval(node, context, row)?.as_i64()),
+        Node::Const(..) | Node::Param(..) | Node::Column(..) => true,
+        Node::Call(call) => call.integers.is_some(),
+        _ => false,
     }
 }
 
-fn both(call: &Call, context: &EvalContext, row: &[Datum]) -> Result<Option<(i64, i64)>> {
-    let [left, right] = call.args.as_slice() else { unreachable!("operations have two operands") };
-    let (left, right) = (integer(left, context, row)?, integer(right, context, row)?);
-    Ok(left.zip(right))
+#[inline(always)]
+fn operand(node: &Node, params: &[Datum], row: &[Datum]) -> Option<i64> {
+    match node {
+        Node::Const(value, _) => value.as_i64(),
+        Node::Param(index, _) => params.get(*index)?.as_i64(),
+        Node::Column(index, _) => row[*index].as_i64(),
+        Node::Call(call) => compute(call, params, row),
+        _ => None,
+    }
 }
 
-fn compute(call: &Call, operation: Operation, context: &EvalContext, row: &[Datum]) -> Result<Option<i64>> {
-    let Some((left, right)) = both(call, context, row)? else { return Ok(None) };
+/// What an operation comes to, a comparison to 1 or 0.
+fn compute(call: &Call, params: &[Datum], row: &[Datum]) -> Option<i64> {
+    let (Some(operation), [left, right]) = (call.integers, call.args.as_slice()) else { return None };
+    let (left, right) = (operand(left, params, row)?, operand(right, params, row)?);
     let value = match operation {
-        Operation::Add => left.checked_add(right),
-        Operation::Sub => left.checked_sub(right),
-        Operation::Mul => left.checked_mul(right),
-        Operation::Div => left.checked_div(right),
-        Operation::Rem => left.checked_rem(right),
-        Operation::Compare(comparison) => Some(comparison.holds(left.cmp(&right)).into()),
+        Operation::Add => left.checked_add(right)?,
+        Operation::Sub => left.checked_sub(right)?,
+        Operation::Mul => left.checked_mul(right)?,
+        Operation::Div => left.checked_div(right)?,
+        Operation::Rem => left.checked_rem(right)?,
+        Operation::Compare(comparison) => return Some(comparison.holds(left.cmp(&right)).into()),
     };
-    let fits = |value: &i64| match call.kind {
-        TypeKind::Int2 => i16::try_from(*value).is_ok(),
-        TypeKind::Int4 => i32::try_from(*value).is_ok(),
+    let fits = match call.kind {
+        TypeKind::Int2 => i16::try_from(value).is_ok(),
+        TypeKind::Int4 => i32::try_from(value).is_ok(),
         _ => true,
     };
-    match value.filter(fits) {
-        Some(value) => Ok(Some(value)),
-        None => refused(call, context, [left, right]),
-    }
+    fits.then_some(value)
 }
 
-/// The function itself says what is wrong with its arguments, if anything is.
-#[cold]
-fn refused(call: &Call, context: &EvalContext, args: [i64; 2]) -> Result<Option<i64>> {
-    let [left, right] = call.function.args else { unreachable!("operations have two operands") };
-    let args = [datum(args[0], *left), datum(args[1], *right)];
-    Ok(call.function.call(context, &call.types, &args)?.as_i64())
-}
-
-/// An integer as a value of its type, in which it fits.
+/// A number as a value of its type, in which it fits.
+#[inline(always)]
 fn datum(value: i64, kind: TypeKind) -> Datum {
     match kind {
+        TypeKind::Bool => Datum::Bool(value != 0),
         TypeKind::Int2 => Datum::Int2(value as i16),
         TypeKind::Int4 => Datum::Int4(value as i32),
         _ => Datum::Int8(value),
     }
 }
 
-/// The value of an operation over integers.
-pub(super) fn value(
-    call: &Call,
-    operation: Operation,
-    context: &EvalContext,
-    row: &[Datum],
-) -> Result<Datum> {
-    match operation {
-        Operation::Compare(comparison) => {
-            let holds = holds(call, comparison, context, row)?;
-            Ok(holds.map_or(Datum::Null, Datum::Bool))
-        }
-        _ => {
-            let value = compute(call, operation, context, row)?;
-            Ok(value.map_or(Datum::Null, |value| datum(value, call.kind)))
-        }
-    }
+/// The value of a call; `None`: it is no operation over integers, or the function has to be asked.
+#[inline(always)]
+pub(super) fn value(call: &Call, params: &[Datum], row: &[Datum]) -> Option<Datum> {
+    call.integers?;
+    Some(datum(compute(call, params, row)?, call.kind))
 }
 
-/// Whether two integers compare so; `None`: one is NULL.
-pub(super) fn holds(
-    call: &Call,
-    comparison: Comparison,
-    context: &EvalContext,
-    row: &[Datum],
-) -> Result<Option<bool>> {
-    let both = both(call, context, row)?;
-    Ok(both.map(|(left, right)| comparison.holds(left.cmp(&right))))
+/// Whether a condition is true; `None`: likewise.
+#[inline(always)]
+pub(super) fn holds(call: &Call, params: &[Datum], row: &[Datum]) -> Option<bool> {
+    call.integers?;
+    Some(compute(call, params, row)? != 0)
 }
 
 #[cfg(test)]
@@ -132,7 +107,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::expr::{Program, Scalar};
+    use crate::Result;
+    use crate::expr::{EvalContext, Program, Scalar};
     use crate::func::lookup_operator;
 
     proptest! {

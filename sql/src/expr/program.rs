@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::context::EvalContext;
-use super::integer::Operation;
+use super::integer::{self, Operation};
 use super::{Called, Scalar, evaluate, vector};
 use crate::batch::{Batch, Column};
 use crate::func::{Builtin, Kernel, Volatility};
@@ -104,7 +104,7 @@ pub(super) struct Call {
     pub types: Vec<Type>,
     /// Type of the result.
     pub kind: TypeKind,
-    /// What it does, if that is an operation over integers.
+    /// What it does, if that is an operation over integers whose operands are at hand, or such operations.
     pub integers: Option<Operation>,
 }
 
@@ -157,6 +157,15 @@ impl Program {
     #[inline]
     pub fn eval_row(&self, context: &EvalContext, row: &[Datum]) -> Result<Datum> {
         evaluate::eval(&self.root, context, row).map(Cow::into_owned)
+    }
+
+    /// The value, where the expression only computes with integers and parameters, and meets neither NULL nor an error.
+    #[inline(always)]
+    pub fn of_integers(&self, params: &[Datum]) -> Option<Datum> {
+        match &self.root {
+            Node::Call(call) => integer::value(call, params, &[]),
+            _ => None,
+        }
     }
 
     /// Evaluates over one row without copying a value that is there already.
@@ -300,8 +309,9 @@ fn call(
     around: Around<'_>,
 ) -> Result<Node> {
     let types = args.iter().map(Scalar::ty).chain([ty]).collect();
-    let integers = Operation::of(function);
-    let call = Call { function, args: list(args, depth, around)?, types, kind: ty.kind, integers };
+    let args = list(args, depth, around)?;
+    let integers = Operation::of(function).filter(|_| args.iter().all(integer::is_operand));
+    let call = Call { function, args, types, kind: ty.kind, integers };
     if around.waits && function.volatility == Volatility::Volatile {
         return Ok(Node::Kept(Box::new(call)));
     }

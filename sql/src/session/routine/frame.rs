@@ -123,15 +123,10 @@ impl Frame {
     }
 
     /// Gives a variable a value of its type.
+    #[inline(always)]
     pub fn put(&mut self, slot: usize, value: Datum) {
-        if let Some(params) = Arc::get_mut(&mut self.eval.params) {
-            params[slot] = value;
-            return;
-        }
         // Rows being read may hold the variables as they were when their query began.
-        let mut params: Vec<Datum> = self.eval.params.to_vec();
-        params[slot] = value;
-        self.eval.params = params.into();
+        Arc::make_mut(&mut self.eval.params)[slot] = value;
     }
 
     /// The same of one that may refuse it.
@@ -165,6 +160,7 @@ impl Frame {
     }
 
     /// What a fragment became, if that still holds.
+    #[inline(always)]
     pub fn ready(&self, fragment: usize) -> Option<&Arc<Ready>> {
         let known = self.own.get(&fragment).or_else(|| self.routine.ready[fragment].get())?;
         // Where names are looked for, and what constants mean, may be set anew while a routine runs.
@@ -174,30 +170,38 @@ impl Frame {
         (is_same && has_types()).then_some(known)
     }
 
-    /// The value of an expression, if it is one that does not wait and needs no preparation.
-    #[inline]
+    /// The program of an expression, if it is one that does not wait and needs no preparation.
+    #[inline(always)]
+    fn program(&self, fragment: usize) -> Option<&Program> {
+        self.ready(fragment)?.program.as_ref().filter(|program| !program.calls_routines())
+    }
+
+    /// The value of such an expression.
     fn value(&self, fragment: usize) -> Result<Option<Datum>> {
-        let Some(ready) = self.ready(fragment) else { return Ok(None) };
-        let Some(program) = ready.program.as_ref().filter(|program| !program.calls_routines()) else {
-            return Ok(None);
-        };
-        match program.eval_row(&self.eval, &[]) {
-            // A sequence has no value at hand.
-            Err(error) if error.fields().retryable => Ok(None),
-            value => value.map(Some),
+        self.program(fragment).map_or(Ok(None), |program| at_hand(program.eval_row(&self.eval, &[])))
+    }
+
+    /// Gives a variable the value of such an expression; false: it is none.
+    #[inline(always)]
+    fn assign_value(&mut self, slot: usize, fragment: usize) -> Result<bool> {
+        let Some(program) = self.program(fragment) else { return Ok(false) };
+        // Nothing refuses what is neither NULL nor a row.
+        if let Some(value) = program.of_integers(&self.eval.params) {
+            self.put(slot, value);
+            return Ok(true);
         }
+        let Some(value) = at_hand(program.eval_row(&self.eval, &[]))? else { return Ok(false) };
+        self.assign(slot, value).map(|()| true)
     }
 
     /// Whether a condition is true, likewise.
-    #[inline]
+    #[inline(always)]
     fn holds(&self, fragment: usize) -> Result<Option<bool>> {
-        let program = self.ready(fragment).and_then(|ready| ready.program.as_ref());
-        match program.filter(|program| program.ty().kind == TypeKind::Bool && !program.calls_routines()) {
-            Some(program) => match program.is_true(&self.eval, &[]) {
-                Err(error) if error.fields().retryable => Ok(None),
-                holds => holds.map(Some),
-            },
-            None => Ok(None),
+        let program = self.program(fragment).filter(|program| program.ty().kind == TypeKind::Bool);
+        let Some(program) = program else { return Ok(None) };
+        match program.of_integers(&self.eval.params) {
+            Some(Datum::Bool(holds)) => Ok(Some(holds)),
+            _ => at_hand(program.is_true(&self.eval, &[])),
         }
     }
 
@@ -208,8 +212,10 @@ impl Frame {
             let step = &routine.code.steps[self.at];
             match step {
                 Step::Assign(Target::Slot(slot), value) if !routine.code.slots[*slot].is_row() => {
-                    let Some(value) = self.value(*value)? else { return Ok(Pause::Wait) };
-                    self.assign(*slot, value)?;
+                    let is_done = self.assign_value(*slot, *value)?;
+                    if !is_done {
+                        return Ok(Pause::Wait);
+                    }
                 }
                 Step::Jump(to) => {
                     if *to <= self.at {
@@ -263,6 +269,14 @@ impl Frame {
             }
             self.at += 1;
         }
+    }
+}
+
+/// What evaluation came to; `None`: it has to wait after all, as for a sequence that has no value at hand.
+fn at_hand<T>(outcome: Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Err(error) if error.fields().retryable => Ok(None),
+        outcome => outcome.map(Some),
     }
 }
 

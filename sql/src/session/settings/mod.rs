@@ -457,7 +457,8 @@ const FREQUENT: [&str; 8] = [
 /// As [`POSITIONS`] has it. Which of the frequent ones a name is, the compiler finds out.
 #[inline(always)]
 fn position(name: &'static str) -> usize {
-    static OF_FREQUENT: LazyLock<[usize; FREQUENT.len()]> = LazyLock::new(|| FREQUENT.map(|name| POSITIONS[name]));
+    static OF_FREQUENT: LazyLock<[usize; FREQUENT.len()]> =
+        LazyLock::new(|| FREQUENT.map(|name| POSITIONS[name]));
     match FREQUENT.iter().position(|frequent| *frequent == name) {
         Some(at) => OF_FREQUENT[at],
         None => POSITIONS[name],
