@@ -368,7 +368,7 @@ impl Session {
             && let Some(txn) =
                 self.txn.as_deref_mut().filter(|txn| txn.explicit && txn.savepoint_count() == 0)
         {
-            txn.txn.foresee()?;
+            txn.txn.foresee().await?;
         }
         if let Err(error) = &outcome
             && !self.cancel.is_canceled()

@@ -103,23 +103,33 @@ impl Leaseholder {
         self.confirm_read(upto, cancel).await
     }
 
-    /// Fails where it is known that something read at `after` has changed up to `upto`. Unlike a refresh it proves nothing: what
-    /// is in flight is not waited for, and others may still write there.
-    pub fn check_unchanged(
+    /// Fails where something read at `after` has changed up to `upto`. Unlike a refresh it proves nothing, as others may still write
+    /// there. Commits under way are waited for: their clients may have been told already.
+    pub async fn check_unchanged(
         &self,
         reads: &ReadSet,
         (after, upto): (Timestamp, Timestamp),
+        cancel: &crate::CancelToken,
     ) -> Result<(), TxnError> {
         let check = |start: &[u8], end: &[u8]| -> Result<(), TxnError> {
             let found = mvcc::changed_in(self.engine(), start, end, after, upto)?;
             found.map_or(Ok(()), |key| Err(self.told_who(changed(&key))))
         };
-        for read in (0..reads.point_count()).map(|index| reads.point(index)) {
+        for index in 0..reads.point_count() {
+            let read = reads.point(index);
+            while self.slots.has_writer(read.hash)
+                && let Some(set) = self.latches.in_the_way_of_point(read.key, upto, None)
+            {
+                self.wait_for(Obstacle::Latch(set), upto, cancel).await?;
+            }
             if read.stamp != self.slots.stamp(read.hash) {
                 check(read.key, &behind(read.key))?;
             }
         }
         for (start, end) in reads.spans() {
+            while let Some(set) = self.latches.in_the_way_of_span(start, end, upto, None) {
+                self.wait_for(Obstacle::Latch(set), upto, cancel).await?;
+            }
             if !self.last_writes.is_unwritten(start, end, after) {
                 check(start, end)?;
             }

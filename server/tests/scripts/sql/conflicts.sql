@@ -75,7 +75,7 @@ COMMIT;
 --! differs: behind the other one
 SELECT balance FROM accounts WHERE id = 1;
 
--- Each of two has read what the other one writes. The write fails that makes the circle certain.
+-- Each of two has read what the other one writes. The write that closes the circle finds out, before its answer is sent.
 
 CREATE TABLE seats (id int PRIMARY KEY, taken bool);
 
@@ -83,7 +83,7 @@ INSERT INTO seats VALUES (1, false), (2, false);
 
 BEGIN ISOLATION LEVEL SERIALIZABLE;
 
-SELECT count(*) FROM seats WHERE taken;
+SELECT count(*) FROM seats WHERE id < 3 AND taken IS NOT NULL;
 
 --! session other
 BEGIN ISOLATION LEVEL SERIALIZABLE;
@@ -95,10 +95,14 @@ UPDATE seats SET taken = true WHERE id = 1;
 COMMIT;
 
 --! session main
---! differs: the detail names the key
-INSERT INTO seats VALUES (3, true);
+--! differs: it runs again, and sees that one is taken
+INSERT INTO seats SELECT 3, NOT bool_or(taken) FROM seats RETURNING taken;
 
+--! differs: it goes on
 COMMIT;
+
+--! differs: it was added
+DELETE FROM seats WHERE id = 3;
 
 -- Not one that can be taken back.
 
