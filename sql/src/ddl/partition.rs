@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use cairn_txn::LockStrength;
 
+use super::Ddl;
 use super::constraint::Rows;
 use super::inheritance::{adopt, disown, wrong_type};
 use super::table::choose_name;
-use super::{Ddl, object_lock};
 use crate::ast::{ForValues, ObjectName};
 use crate::catalog::row_expression::with_columns;
 use crate::catalog::system::partition::shown_edges;
@@ -416,7 +416,8 @@ impl Ddl<'_> {
         self.check_none_leaves(parent)?;
         self.put(TableDesc { is_leaving: true, ..(*child).clone() }).await?;
         self.changes.detaching = Some(child.id);
-        self.check_detached(&catalog, parent, &child).await
+        // Whoever may be about to refer to it is waited for.
+        self.check_detached(&catalog, parent, &child, LockStrength::Share).await
     }
 
     /// The end of DETACH CONCURRENTLY, unless somebody else has seen to it.
@@ -462,7 +463,10 @@ impl Ddl<'_> {
                 self.put(changed).await?;
             }
         }
-        self.check_detached(&catalog, parent, child).await?;
+        // Who writes references needs the parent, which is locked. Keeping them out of their own tables, too, would make deadlocks
+        // of what is to disturb nobody.
+        let strength = if child.is_leaving { LockStrength::AccessShare } else { self.strength };
+        self.check_detached(&catalog, parent, child, strength).await?;
         for table in referenced {
             let Some(table) = self.lock(table).await? else { continue };
             let mut table = (*table).clone();
@@ -506,12 +510,13 @@ impl Ddl<'_> {
         names
     }
 
-    /// Fails where rows refer to some of what was a partition in `catalog`.
+    /// Fails where rows refer to some of what was a partition in `catalog`. Their tables are locked with `strength`.
     async fn check_detached(
         &mut self,
         catalog: &Catalog,
         parent: &TableDesc,
         partition: &TableDesc,
+        strength: LockStrength,
     ) -> Result<()> {
         let above = catalog.ancestors(parent).into_iter().chain([parent.id]).filter_map(|id| catalog.get(id));
         let keys: Vec<(Oid, Oid, String)> = above
@@ -523,12 +528,14 @@ impl Ddl<'_> {
             })
             .collect();
         for (child, key, name) in keys {
-            self.lock(child).await?;
-            let below = self.lock_below(child).await?;
-            let mut copies = vec![key];
+            let own = std::mem::replace(&mut self.strength, strength);
+            let below = match self.lock(child).await {
+                Ok(_) => self.lock_below(child).await,
+                Err(error) => Err(error),
+            };
+            self.strength = own;
+            let (below, mut copies) = (below?, vec![key]);
             for table in [child].into_iter().chain(below) {
-                // Nobody is about to refer to it, however weakly this change locks.
-                self.txn.lock(&object_lock(table), LockStrength::Share).await?;
                 let table = self.locked(table);
                 let is_meant = |key: &&ForeignKeyDesc| {
                     copies.contains(&key.id) || key.parent.is_some_and(|whole| copies.contains(&whole))

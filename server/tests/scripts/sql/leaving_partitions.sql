@@ -87,6 +87,19 @@ SELECT relispartition FROM pg_class WHERE relname = 'spring';
 
 DELETE FROM readers;
 
+--! session earlier
+BEGIN;
+
+SELECT * FROM readers;
+
+--! session detaching
+--! differs: who reads a table that refers to it is not waited for
 ALTER TABLE logs DETACH PARTITION summer CONCURRENTLY;
+
+--! session earlier
+COMMIT;
+
+--! differs: it is through
+ALTER TABLE logs DETACH PARTITION summer FINALIZE;
 
 SELECT count(*) FROM pg_inherits WHERE inhparent = 'logs'::regclass;
