@@ -28,7 +28,6 @@ SELECT nextval('tickets');
 --! session main
 COMMIT;
 
---! session other
 ALTER SEQUENCE tickets RESTART;
 
 -- Who holds a partition against schema changes does not hold the others.
