@@ -33,8 +33,11 @@ pub const CREW_PAYLOAD_FORMAT: u8 = 2;
 /// Format of a merge.
 pub const MERGE_PAYLOAD_FORMAT: u8 = 3;
 
-/// Format of a mark, and of a split that nobody has asked for: the newest that this binary applies.
+/// Format of a mark, and of a split that nobody has asked for.
 pub const BOUNDARY_PAYLOAD_FORMAT: u8 = 4;
+
+/// Format of a mark that speaks of crews: the newest that this binary applies.
+pub const REGROUP_PAYLOAD_FORMAT: u8 = 5;
 
 /// Newest format of the values this crate keeps in `local`, save descriptors.
 pub const LOCAL_FORMAT: u32 = 1;
@@ -45,9 +48,12 @@ pub const BOUNDED_FORMAT: u32 = 2;
 /// Format of the descriptor of a range that goes by another lease than the first one's.
 pub const CREW_FORMAT: u32 = 3;
 
-/// Format of the descriptor of a range that says why it begins where it does, the newest that this binary reads. One that left that out
+/// Format of the descriptor of a range that says why it begins where it does. A binary that left that out
 /// would judge merges otherwise than the other replicas.
 pub const BOUNDARY_FORMAT: u32 = 4;
+
+/// Format of the descriptor of a range that has changed its crew, or has a [`Roll`]: the newest that this binary reads.
+pub const REGROUP_FORMAT: u32 = 5;
 
 const HEADER_BYTES: usize = 18;
 const KIND_COMMAND: u8 = 1;
@@ -81,7 +87,7 @@ pub enum Body {
     Split(Split),
     /// The range takes in the one behind it.
     Merge(Merge),
-    /// The range begins where it does for another reason.
+    /// Something else of its descriptor changes.
     Mark(Mark),
 }
 
@@ -116,12 +122,46 @@ pub struct Merge {
     pub term: u64,
 }
 
-/// Another reason for a range's first key.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+/// A change of a descriptor that leaves bounds and replicas as they are.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Mark {
-    /// The reason.
+    /// The reason for the range's first key.
     #[prost(enumeration = "Boundary", tag = "1")]
     pub boundary: i32,
+    /// The captain that it has from now on; zero: the same.
+    #[prost(uint64, tag = "2")]
+    pub crew: RangeId,
+    /// With that, [`RangeDescriptor::since`].
+    #[prost(uint64, tag = "3")]
+    pub since: u64,
+    /// Another roll.
+    #[prost(message, optional, tag = "4")]
+    pub roll: Option<Roll>,
+}
+
+/// The keys that a captain's last lease stands for.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Roll {
+    /// Ascending; none where no range of the crew has ever changed it.
+    #[prost(message, repeated, tag = "1")]
+    pub spans: Vec<RollSpan>,
+    /// The sequence of the last lease that stood for keys which the one before did not.
+    #[prost(uint64, tag = "2")]
+    pub grown_in: u64,
+}
+
+/// Keys of a [`Roll`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RollSpan {
+    /// The first one.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: Bytes,
+    /// The first one behind them; empty: no bound.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: Bytes,
+    /// [`RangeDescriptor::since`] of their ranges.
+    #[prost(uint64, tag = "3")]
+    pub since: u64,
 }
 
 /// Why a range begins where it does.
@@ -193,7 +233,8 @@ pub fn encode_merge(lease_sequence: u64, lease_index: u64, merge: &Merge) -> Vec
 /// Encodes a mark, at this place in a lease.
 pub fn encode_mark(lease_sequence: u64, lease_index: u64, mark: &Mark) -> Vec<u8> {
     let mut payload = encode(KIND_MARK, lease_sequence, mark);
-    payload[0] = BOUNDARY_PAYLOAD_FORMAT;
+    let is_of_crews = mark.crew != 0 || mark.roll.is_some();
+    payload[0] = if is_of_crews { REGROUP_PAYLOAD_FORMAT } else { BOUNDARY_PAYLOAD_FORMAT };
     set_lease_position(&mut payload, lease_sequence, lease_index);
     payload
 }
@@ -254,8 +295,8 @@ impl Payload {
 
 fn check_header(payload: &[u8]) -> Result<()> {
     match payload.first() {
-        Some(&format) if format > BOUNDARY_PAYLOAD_FORMAT => {
-            Err(Error::NewerFormat { found: format.into(), supported: BOUNDARY_PAYLOAD_FORMAT.into() })
+        Some(&format) if format > REGROUP_PAYLOAD_FORMAT => {
+            Err(Error::NewerFormat { found: format.into(), supported: REGROUP_PAYLOAD_FORMAT.into() })
         }
         Some(_) if payload.len() >= HEADER_BYTES => Ok(()),
         _ => Err(Error::Corruption("log entry shorter than its header".into())),
@@ -348,6 +389,13 @@ pub struct RangeDescriptor {
     /// Why it begins where it does.
     #[prost(enumeration = "Boundary", tag = "9")]
     pub boundary: i32,
+    /// When it, or a range that had some of its keys, last went to another crew: the earlier one has served nothing above. Zero: never.
+    /// For no key does it ever fall.
+    #[prost(uint64, tag = "12")]
+    pub since: u64,
+    /// Of a captain, the keys of its crew.
+    #[prost(message, optional, tag = "13")]
+    pub roll: Option<Roll>,
 }
 
 impl RangeDescriptor {
@@ -444,7 +492,7 @@ pub fn decode_range_state(range: RangeId, value: &[u8]) -> Result<RangeState> {
 pub fn decode_descriptor(value: &[u8]) -> Result<RangeDescriptor> {
     let descriptor = RangeDescriptor::decode(value)
         .map_err(|_| Error::Corruption("local: undecodable range descriptor".into()))?;
-    if (BOUNDED_FORMAT..=BOUNDARY_FORMAT).contains(&descriptor.format) {
+    if (BOUNDED_FORMAT..=REGROUP_FORMAT).contains(&descriptor.format) {
         return Ok(descriptor);
     }
     check_local_format(descriptor.format)?;

@@ -196,7 +196,12 @@ fn describe_payload(payload: &Payload) -> String {
             )
         }
         Body::Mark(mark) => {
-            format!("{}.{} boundary: {:?}", payload.lease_sequence, payload.lease_index, mark.boundary())
+            let what = match (mark.crew, &mark.roll) {
+                (0, None) => format!("boundary: {:?}", mark.boundary()),
+                (0, Some(roll)) => format!("roll of {} spans", roll.spans.len()),
+                (crew, _) => format!("goes by the lease of range {crew}, above {}", Timestamp(mark.since)),
+            };
+            format!("{}.{} {what}", payload.lease_sequence, payload.lease_index)
         }
         Body::Descriptor(descriptor) => {
             let replica =

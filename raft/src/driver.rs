@@ -43,7 +43,7 @@ use crate::message::{RaftFrame, RangeMessage};
 use crate::metrics;
 use crate::open::Together;
 use crate::record::{BLOCK, Marker, RecordWriter};
-use crate::replica::{ApplyStats, Ended, Made, Merging, Received, Replica};
+use crate::replica::{ApplyStats, Ended, Made, Merging, Received, Regrouping, Replica};
 use crate::store::{Applied, Inner, Lease, ProposeError, ReplicaProgress};
 use crate::together::Crew;
 use crate::waiter::{Certainty, Reply, Signal, Waiter, Waiting};
@@ -77,6 +77,8 @@ pub(crate) enum Work {
     Merge { left: RangeId, right: RangeId, is_asked: bool, reply: Reply },
     /// Have the range begin where it does for another reason.
     Mark { range: RangeId, boundary: Boundary, reply: Reply },
+    /// Have ranges go to another crew.
+    Regroup { regrouping: Box<Regrouping>, reply: Reply },
     /// Say how the ranges of a crew have grown: [`crate::Store::growth`].
     Growth { captain: RangeId, found: Arc<Mutex<BTreeMap<RangeId, Growth>>>, reply: Reply },
     /// Say how far the range's replicas have come, where this store leads; `crew`: those of all that go by its lease.
@@ -111,6 +113,7 @@ impl Work {
             | Work::Split { reply, .. }
             | Work::Merge { reply, .. }
             | Work::Mark { reply, .. }
+            | Work::Regroup { reply, .. }
             | Work::Growth { reply, .. }
             | Work::Look { reply, .. }
             | Work::Collectable { reply, .. }
@@ -129,6 +132,7 @@ impl Work {
             | Work::Split { reply, .. }
             | Work::Merge { reply, .. }
             | Work::Mark { reply, .. }
+            | Work::Regroup { reply, .. }
             | Work::Growth { reply, .. }
             | Work::Look { reply, .. }
             | Work::Collectable { reply, .. }
@@ -616,6 +620,7 @@ impl Core {
                     self.merge(inner, (left, right, is_asked), reply, now);
                 }
                 Work::Mark { range, boundary, reply } => self.mark(inner, (range, boundary), reply, now),
+                Work::Regroup { regrouping, reply } => self.regroup(inner, &regrouping, reply, now),
                 Work::Growth { captain, found, reply } => {
                     *found.lock() = self.takes_growth(captain);
                     reply.send(Ok(Applied { index: 0 }));
@@ -736,14 +741,18 @@ impl Core {
             let wants = |replica: &&Replica| replica.wants_lease() && replica.is_captain() == is_captain;
             let Some(replica) = self.replicas.get(&range).filter(wants) else { continue };
             // Up to there its keys may have been read before it had a lease ([`crate::replica`]'s splits).
-            inner.hlc.observe(replica.lease_start());
+            inner.hlc.observe(replica.lease_floor());
             let may = |core: &Core, at| !is_captain || core.holds_all_others(inner, range, at);
             if !may(self, inner.hlc.reading()) {
                 continue;
             }
             let Some(start) = inner.hlc.try_now() else { return Ok(Leases::NeedBound) };
             if may(self, start) {
-                self.touch(range).expect("it wants one").propose_lease(start)?;
+                let replica = self.touch(range).expect("it wants one");
+                if is_captain {
+                    replica.propose_roll(&inner.ranges())?;
+                }
+                replica.propose_lease(start)?;
                 inner.metrics.leases.inc();
                 outcome = Leases::Proposed;
             }
@@ -880,6 +889,10 @@ impl Core {
         inner.stats.commits.fetch_add(stats.entries, Ordering::Relaxed);
         inner.flush.keys.fetch_add(stats.keys, Ordering::Relaxed);
         inner.flush.engine_bytes.fetch_add(stats.bytes, Ordering::Relaxed);
+        if stats.crew_changed {
+            self.has_regrouped(inner, range);
+            self.is_captain_new = true;
+        }
         let replica = self.replicas.get_mut(&range).expect("it has applied them");
         if replica.waits_to_merge() {
             self.to_merge.insert(range);

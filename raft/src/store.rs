@@ -29,7 +29,7 @@ use crate::liveness::{LivenessConfig, Now, Terms};
 use crate::membership::{self, Change};
 use crate::metrics::{self, StoreMetrics};
 use crate::open;
-use crate::replica::Replica;
+use crate::replica::{Regrouping, Replica};
 use crate::segment::Identity;
 use crate::snapshot::{Desk, SnapshotConfig};
 use crate::waiter::Certainty;
@@ -145,6 +145,8 @@ pub struct Faults {
     pub lead_apart: bool,
     /// Who splits a range apart goes on under the lease that stood for its keys before.
     pub keep_lease_apart: bool,
+    /// A captain's lease is taken by who has not heard of ranges that have joined its crew.
+    pub ignore_roll: bool,
     /// A range takes commands on while a merge is under way that ends it.
     pub merge_unfrozen: bool,
     /// A store wants a snapshot of a range, and puts it in place, whatever other replicas have some of its keys.
@@ -306,6 +308,14 @@ impl Store {
     /// evaluates commands for all of its crew: its leader has the others. Reads need more: [`Store::serves`].
     pub fn lease(&self, range: RangeId) -> Option<Lease> {
         self.inner.leases.read().get(&range).map(|(lease, _)| *lease)
+    }
+
+    /// The same where the range is a captain, and its lease stands for a crew.
+    pub fn crew_lease(&self, captain: RangeId) -> Option<Lease> {
+        // A range has another lease only after it is known to be no captain, and has none any more when it is known to be one.
+        let lease = self.lease(captain)?;
+        let is_captain = self.descriptor(captain)?.is_captain();
+        (is_captain && self.lease(captain) == Some(lease)).then_some(lease)
     }
 
     /// The node whose store leads the range or is about to, as far as this one knows.
@@ -486,16 +496,36 @@ impl Store {
         }
     }
 
-    /// Splits the range that has the key `at` before it, and has the new one led by itself from now on: by a lease of its own,
-    /// that another store can have, and that stands for what is split from it. `lease`, which stands for the range now, ends with
+    /// Has a range begin with the key `at` for a reason, if none does, and be led by itself from now on: by a lease of its own,
+    /// that another store can have, and that stands for what is split from it. `lease`, which stands for the key now, ends with
     /// that; under another one nothing happens. For who has it.
-    pub async fn split_apart(&self, at: &Bytes, lease: Lease) -> Result<(), ProposeError> {
+    pub async fn split_apart(
+        &self,
+        at: &Bytes,
+        boundary: Boundary,
+        lease: Lease,
+    ) -> Result<(), ProposeError> {
         if self.is_alone() {
             // Then leases never change, which spares whoever is alone to look.
             let reason = "a range can be led apart only where there are other nodes";
             return Err(ProposeError::Unavailable(reason.into()));
         }
-        self.split_as(at, Boundary::Asked, Some(lease)).await
+        self.split_as(at, boundary, Some(lease)).await
+    }
+
+    /// Has ranges that go by `lease` join the crew of a captain that begins before them, and has its replicas on the same nodes. For who
+    /// has both leases, which end with that. Each range goes or not by itself; this tells of the last one.
+    ///
+    /// Their own captain can go when it is alone, and that ends its crew. Before that the leaseholders of all other keys must have said,
+    /// while `lease` lasted, that they serve them: else a range may be on its way to the crew, and be left without a captain.
+    pub async fn regroup(
+        &self,
+        ranges: Vec<RangeId>,
+        lease: Lease,
+        captain: RangeId,
+    ) -> Result<(), ProposeError> {
+        let regrouping = Box::new(Regrouping { ranges, lease, captain, boundary: None });
+        self.inner.submit(|reply| Work::Regroup { regrouping, reply }).await.map(|_| ())
     }
 
     async fn split_as(
@@ -508,13 +538,20 @@ impl Store {
             let Some(found) = self.ranges().find(at).cloned() else {
                 return Err(ProposeError::Unavailable("this store has no replica of the range".into()));
             };
-            if found.start == *at {
-                let is_done = apart.is_none() || found.is_captain();
-                let reason = || format!("range {} goes by the lease of {}", found.range, found.captain());
-                return if is_done { Ok(()) } else { Err(ProposeError::Unavailable(reason())) };
+            let (range, begins) = (found.range, found.start == *at);
+            if begins && (apart.is_none() || found.is_captain()) {
+                return Ok(());
             }
-            let (range, at) = (found.range, at.clone());
-            match self.inner.submit(|reply| Work::Split { range, at, boundary, apart, reply }).await {
+            let work = |reply| match apart.filter(|_| begins) {
+                Some(lease) => {
+                    // What was asked for stays so.
+                    let boundary = Some(boundary).filter(|_| found.boundary() != Boundary::Asked);
+                    let regrouping = Regrouping { ranges: vec![range], lease, captain: range, boundary };
+                    Work::Regroup { regrouping: Box::new(regrouping), reply }
+                }
+                None => Work::Split { range, at: at.clone(), boundary, apart, reply },
+            };
+            match self.inner.submit(work).await {
                 // Now it is there, or another split was faster.
                 Ok(_) | Err(ProposeError::Outside(_)) => self.inner.env.runtime.yield_now().await,
                 Err(error) => return Err(error),
@@ -789,6 +826,7 @@ pub struct Ranges {
     ranges: Vec<Arc<RangeDescriptor>>,
     firsts: Vec<Bytes>,
     captains: Vec<RangeId>,
+    regrouped: Timestamp,
 }
 
 impl Ranges {
@@ -799,7 +837,8 @@ impl Ranges {
         let mut captains: Vec<RangeId> = ranges.iter().map(|range| range.captain()).collect();
         captains.sort_unstable();
         captains.dedup();
-        Ranges { ranges, firsts, captains }
+        let regrouped = Timestamp(ranges.iter().map(|range| range.since).max().unwrap_or(0));
+        Ranges { ranges, firsts, captains, regrouped }
     }
 
     /// The one that has `key`, if it is here.
@@ -809,7 +848,7 @@ impl Ranges {
     }
 
     /// The one that ends before the key `at`, if it is here.
-    pub(crate) fn before(&self, at: &[u8]) -> Option<&Arc<RangeDescriptor>> {
+    pub fn before(&self, at: &[u8]) -> Option<&Arc<RangeDescriptor>> {
         let behind = self.firsts.partition_point(|first| first < at);
         self.ranges.get(behind.checked_sub(1)?).filter(|range| range.end == at)
     }
@@ -853,6 +892,17 @@ impl Ranges {
     /// Those whose leases stand for all of them, ascending: the first range, and what was split apart.
     pub fn captains(&self) -> &[RangeId] {
         &self.captains
+    }
+
+    /// Whether it is known that a captain has no crew any more.
+    pub fn has_ended(&self, captain: RangeId) -> bool {
+        !self.captains.contains(&captain)
+            && (self.are_whole() || self.iter().any(|range| range.range == captain))
+    }
+
+    /// When the last of them went to another crew; zero: none has.
+    pub fn regrouped(&self) -> Timestamp {
+        self.regrouped
     }
 
     /// The keys of a captain's crew that are here, as few spans, ascending; an empty end is no bound.

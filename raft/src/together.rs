@@ -24,8 +24,8 @@
 //! - Who gives the captain away gives the others with it.
 //!
 //! **There is one crew, and the first range is its captain**, until somebody splits a range *apart*
-//! ([`crate::Store::split_apart`]): the right part is the captain of a new crew then, which has what is split from it. A range
-//! stays in its crew. So that *the keys of a crew change only between its leases*, who splits a range apart gives the captain's up
+//! ([`crate::Store::split_apart`]): the right part is the captain of a new crew then, which has what is split from it. Ranges
+//! that are there can go to another crew, too ([`crate::Store::regroup`]). So that *the keys of a crew change only between its leases*, who splits a range apart gives the captain's up
 //! first, and takes another when all that was proposed under it is applied, the split with it. The new captain's first lease begins
 //! above whatever was read before.
 
@@ -79,11 +79,15 @@ impl Core {
         &mut self.crews[at]
     }
 
-    /// There is a replica of this range here.
+    /// There is a replica of this range here, which may have been of another crew.
     pub(crate) fn enlist(&mut self, range: RangeId) {
-        if let Some(captain) = self.captain_of(range) {
-            self.crew_of(captain).members.insert(range);
+        let Some(captain) = self.captain_of(range) else { return };
+        self.crew_of(captain).members.insert(range);
+        for other in self.crews.iter_mut().filter(|crew| crew.captain != captain) {
+            other.members.remove(&range);
+            other.led.remove(&range);
         }
+        self.crews.retain(|crew| !crew.members.is_empty());
     }
 
     /// Keeps count of the ranges that are led here. Whether one has come to it that is no captain.
@@ -119,7 +123,7 @@ impl Core {
     pub(crate) fn check_crew(&self, inner: &Inner, range: RangeId, now: Timestamp) -> Result<(), String> {
         let captain = self.captain_of(range).and_then(|captain| self.replicas.get(&captain));
         match captain {
-            Some(captain) if captain.lease().is_some() && is_supported(inner, captain, now) => Ok(()),
+            Some(captain) if captain.crew_lease().is_some() && is_supported(inner, captain, now) => Ok(()),
             _ => Err(format!("range {range}: the lease that stands for it is not here")),
         }
     }
@@ -140,7 +144,7 @@ impl Core {
         // Who has not heard yet that another store leads the captain may come to lead this one: by then nobody supports it there
         // any more.
         let captain = self.captain_of(range).and_then(|captain| self.replicas.get(&captain));
-        let captain = captain.filter(|captain| captain.lease() == Some(lease));
+        let captain = captain.filter(|captain| captain.crew_lease() == Some(lease));
         if !captain.is_some_and(|captain| is_supported(inner, captain, now)) {
             let reason = format!("lease {} is not in force here", lease.sequence);
             return reply.send(Err(ProposeError::Unavailable(reason)));
@@ -163,7 +167,11 @@ impl Core {
             replica.lease().is_some() && replica.is_at_rest() && is_supported(inner, replica, start)
         };
         let mut others = self.crew(captain).filter(|replica| !replica.is_captain());
-        others.all(is_held) && inner.ranges().are_whole()
+        let roll = self.replicas.get(&captain).and_then(|first| first.descriptor().roll.as_ref());
+        let roll = roll.filter(|_| !inner.config.faults.ignore_roll);
+        others.all(is_held)
+            && inner.ranges().are_whole()
+            && roll.is_none_or(|roll| roll.is_known_by(&inner.ranges()))
     }
 
     /// The replicas here of a crew.
@@ -181,7 +189,7 @@ impl Core {
         now: Timestamp,
     ) -> Result<Timestamp, ProposeError> {
         let captain = self.captain_of(range).expect("it is here");
-        let first = self.replicas.get(&captain).filter(|first| first.lease() == Some(lease));
+        let first = self.replicas.get(&captain).filter(|first| first.crew_lease() == Some(lease));
         if !first.is_some_and(|first| is_supported(inner, first, now)) {
             let reason = format!("lease {} is not in force here", lease.sequence);
             return Err(ProposeError::Unavailable(reason));
@@ -299,6 +307,9 @@ impl Core {
             tracing::info!(range = captain, "gives up: a replica of another range is to be exchanged");
             first.steps_down(&inner.cluster.terms.read());
             self.leadership_changed(inner, captain);
+        } else if let Some(first) = self.replicas.get_mut(&captain) {
+            // One that is on its way may not stand for what comes.
+            first.gives_lease_up();
         }
     }
 

@@ -590,6 +590,121 @@ fn a_planted_lease_that_outlives_a_split_apart_is_found() {
     assert!(found, "{faults:?} was not noticed");
 }
 
+/// The captains of the ranges that a store has.
+fn captains(world: &World, node: usize) -> Vec<u64> {
+    world.store(node).expect("it runs").ranges().iter().map(|range| range.captain()).collect()
+}
+
+/// Ranges that are there make a crew, which ends again, with a crash anywhere: all is there, and each key is served.
+#[test]
+fn a_crash_at_each_step_of_a_change_of_crews_loses_nothing() {
+    let mut ended = 0;
+    for operation in 0..40 {
+        let world = World::new(operation, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            assert!(world.split(leader, &["k", "p"]).await);
+            write_all(&world, leader, "1", 1_000).await;
+            world.machines[leader].env.crash_after_operations(operation as u32 * 3);
+            let mut is_done = world.split_apart(leader, &["k"]).await;
+            for (key, to, goes) in [("p", "k", true), ("k", "a", false), ("p", "a", true), ("k", "a", true)] {
+                world.sleep(50).await;
+                let before = world.store(leader).map(|store| KEYS.map(|key| lease_for(&store, key)));
+                let has_gone = world.regroup(leader, key, to).await;
+                assert!(goes || !has_gone || !is_done, "operation {operation}: a captain goes last");
+                is_done &= has_gone == goes;
+                if let (Some(before), Some(store)) = (before.filter(|_| has_gone), world.store(leader)) {
+                    let lasts =
+                        |key: &&str| lease_for(&store, key).is_some_and(|now| before.contains(&Some(now)));
+                    assert!(!KEYS.iter().any(lasts), "operation {operation}: both leases end");
+                }
+            }
+            world.calm();
+            if world.store(leader).is_none() {
+                world.start(leader).await;
+            }
+            world.sleep(1_500).await;
+            for key in KEYS {
+                let node = world.server_of(key, 3_000).await;
+                let found = read(&*world.machines[node].engine, key);
+                assert_eq!(found.as_deref(), Some("1"), "operation {operation}: {key}");
+                let done = world.put(node, key, "2", 1_000).await;
+                assert!(matches!(done, Some(Ok(()))), "operation {operation}: {key}: {done:?}");
+            }
+            assert_equal(&world).await;
+            assert!((1..3).all(|node| captains(&world, node) == captains(&world, 0)));
+            assert!(!is_done || captains(&world, 0) == [FIRST_RANGE; 3], "operation {operation}");
+            ended += u32::from(is_done);
+        });
+    }
+    assert!((2..38).contains(&ended), "{ended} of 40 crews came and went");
+}
+
+/// Whether a store takes a lease for fewer keys than the one before had, as it lags in a range that has joined.
+fn forgets_who_has_joined(seed: u64, faults: Faults) -> bool {
+    let mut world = World::new(seed, faults);
+    (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 2 << 10);
+    world.run(async {
+        let leader = world.up().await;
+        assert!(world.split_apart(leader, &["k"]).await);
+        world.sleep(300).await;
+        let (store, off) = (world.store(leader).expect("it runs"), (leader + 1) % 3);
+        world.isolate(off);
+        // There it will need a snapshot, which takes longer than the captain's few entries.
+        for number in 0..150 {
+            assert!(matches!(world.put(leader, "l", &number.to_string(), 1_000).await, Some(Ok(()))));
+        }
+        store.flush().await.expect("flushes");
+        assert!(world.regroup(leader, "k", "a").await, "seed {seed}");
+        world.server_of("l", 1_000).await;
+        world.network.heal();
+        let (giver, to) = (store.clone(), world.ids[off]);
+        world.spawn(leader, async move {
+            while giver.cede(FIRST_RANGE, to).await.is_err() {
+                giver.env().runtime.sleep(std::time::Duration::from_micros(100)).await;
+            }
+        });
+        let lags = world.store(off).expect("it runs");
+        for _ in 0..3_000 {
+            world.sleep(1).await;
+            if lags.lease(FIRST_RANGE).is_some() {
+                return lags.ranges().captains().len() > 1;
+            }
+        }
+        world.server_of("l", 1_000).await;
+        false
+    })
+}
+
+#[test]
+fn no_lease_lacks_a_range_that_has_joined() {
+    assert_eq!((0..10).find(|seed| forgets_who_has_joined(*seed, Faults::default())), None);
+    let faults = Faults { ignore_roll: true, ..Faults::default() };
+    assert!((0..10).any(|seed| forgets_who_has_joined(seed, faults)), "{faults:?} was not noticed");
+}
+
+/// `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` look further.
+#[test]
+fn no_misfortune_among_crews_that_come_and_go_loses_a_write_or_has_two_serve() {
+    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    let (first, seeds) = (number("CAIRN_FIRST_SEED").unwrap_or(0), number("CAIRN_SEEDS").unwrap_or(20));
+    let (mut joins, mut failures) = (0, Vec::new());
+    for seed in first..first + seeds {
+        let mut world = World::of(seed, Faults::default(), if seed % 5 == 4 { 5 } else { 3 });
+        (world.splits, world.regroups, world.merges) = (true, true, seed % 4 < 2);
+        if seed % 3 != 0 {
+            (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
+        }
+        match misfortune(&world, false) {
+            Ok(done) => joins += u64::from(done.joins),
+            Err(what) => failures.push(what),
+        }
+    }
+    println!("{joins} ranges have joined another crew");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(joins > seeds, "only {joins} ranges have joined another crew");
+}
+
 #[test]
 fn nobody_notices_a_merge() {
     for seed in 0..20 {

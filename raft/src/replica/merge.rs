@@ -151,8 +151,9 @@ impl Replica {
 
     /// Whether the range is as it was when the merge was proposed, and has a replica here that stays.
     fn is_left_of(&self, merge: &Merge) -> bool {
-        let generation = self.descriptor.generation;
-        let before = RangeDescriptor { end: merge.right.start.clone(), generation, ..merge.whole.clone() };
+        let RangeDescriptor { format, generation, since, .. } = *self.descriptor;
+        let end = merge.right.start.clone();
+        let before = RangeDescriptor { format, end, generation, since, ..merge.whole.clone() };
         before == *self.descriptor && self.is_member()
     }
 
@@ -243,7 +244,7 @@ impl Replica {
 }
 
 /// The stores that have replicas, and what these do there.
-fn members(descriptor: &RangeDescriptor) -> BTreeMap<NodeId, ReplicaRole> {
+pub(super) fn members(descriptor: &RangeDescriptor) -> BTreeMap<NodeId, ReplicaRole> {
     descriptor.replicas.iter().map(|replica| (replica.store, replica.role())).collect()
 }
 
@@ -306,6 +307,8 @@ impl Core {
         let whole = RangeDescriptor {
             end: behind.end.clone(),
             generation: before.generation.max(behind.generation) + 1,
+            format: if behind.since == 0 { before.format } else { behind.format },
+            since: before.since.max(behind.since),
             ..(**before).clone()
         };
         Ok(Merge { whole, right: (**behind).clone(), index, term })

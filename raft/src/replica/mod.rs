@@ -3,10 +3,11 @@
 //! A step function without I/O of its own: the [`driver`](crate::driver) feeds it proposals, makes
 //! durable what it is ready with, and has it apply what that commits. Whom it votes for and follows is told in
 //! [`voting`], how it brings up followers that the log does not help any more in [`shipments`], how its range becomes two in
-//! [`split`], and two ranges one in [`merge`], why it begins where it does in [`boundary`].
+//! [`split`], and two ranges one in [`merge`], why it begins where it does in [`boundary`], how it goes to another crew in [`regroup`].
 
 mod boundary;
 mod merge;
+mod regroup;
 mod shipments;
 mod split;
 mod voting;
@@ -28,6 +29,7 @@ use raft::{ProgressState, RawNode, StateRole};
 
 use self::merge::Taken;
 pub(crate) use self::merge::{Ended, Merging, Next, next_merge};
+pub(crate) use self::regroup::Regrouping;
 use self::shipments::Shipment;
 pub(crate) use self::split::Made;
 use self::voting::Voting;
@@ -330,6 +332,11 @@ impl Replica {
             sequence: self.state.lease_sequence,
             start: Timestamp(self.state.lease_start),
         })
+    }
+
+    /// The same where it stands for a crew.
+    pub(crate) fn crew_lease(&self) -> Option<Lease> {
+        self.lease().filter(|_| self.is_captain())
     }
 
     /// The store of the replica that leads or was told to take over, as far as this one knows.
@@ -878,14 +885,14 @@ impl Replica {
             && !self.has_ceded()
     }
 
-    /// Gives its lease up, and leads on: it wants another one.
+    /// Gives its lease up, also one that is on its way, and leads on: it wants another one.
     pub(crate) fn gives_lease_up(&mut self) {
         (self.lease_granted_in, self.lease_proposed_in) = (0, 0);
     }
 
-    /// The start of the last lease, whoever had it.
-    pub(crate) fn lease_start(&self) -> Timestamp {
-        Timestamp(self.state.lease_start)
+    /// What its next lease has to begin above: the start of the last one, whoever had it, and what another crew has served.
+    pub(crate) fn lease_floor(&self) -> Timestamp {
+        Timestamp(self.state.lease_start.max(self.descriptor.since))
     }
 
     /// Proposes a lease for this replica, which leads.
@@ -959,7 +966,8 @@ impl Replica {
             self.state.term = entry.term;
             stats.entries += 1;
             stats.lease_changed |= matches!(outcome, Outcome::Lease);
-            stats.members_changed |= matches!(outcome, Outcome::Members);
+            stats.members_changed |= matches!(outcome, Outcome::Members | Outcome::Crew);
+            stats.crew_changed |= matches!(outcome, Outcome::Crew);
             answers.extend(pending.map(|pending| (pending, outcome)));
 
             let operations = applier.batch().ops.len();
@@ -1125,7 +1133,7 @@ impl Replica {
         self.state.lease_holder = grant.holder;
         self.state.lease_start = grant.start;
         self.last_lease_index = 0;
-        self.lease_granted_in = term;
+        self.lease_granted_in = if self.lease_proposed_in == term { term } else { 0 };
         let (range, sequence, replica) = (self.range, grant.sequence, grant.holder);
         if !self.is_only_voter() {
             tell!(self, range, sequence, replica, start = %Timestamp(grant.start), "a lease is granted");
@@ -1185,6 +1193,8 @@ enum Outcome {
     Outside,
     Lease,
     Members,
+    /// The range has gone to another crew.
+    Crew,
 }
 
 /// What applying amounted to.
@@ -1195,6 +1205,7 @@ pub(crate) struct ApplyStats {
     pub(crate) bytes: u64,
     pub(crate) lease_changed: bool,
     pub(crate) members_changed: bool,
+    pub(crate) crew_changed: bool,
 }
 
 impl std::ops::AddAssign for ApplyStats {
@@ -1204,6 +1215,7 @@ impl std::ops::AddAssign for ApplyStats {
         self.bytes += other.bytes;
         self.lease_changed |= other.lease_changed;
         self.members_changed |= other.members_changed;
+        self.crew_changed |= other.crew_changed;
     }
 }
 

@@ -114,13 +114,18 @@ impl Replica {
         let (generation, format) =
             (self.descriptor.generation + 1, self.descriptor.format.max(BOUNDED_FORMAT));
         let before = RangeDescriptor { format, generation, ..(*self.descriptor).clone() };
-        let mut right =
-            RangeDescriptor { range, start: at.clone(), boundary: boundary as i32, ..before.clone() };
+        let mut right = RangeDescriptor {
+            range,
+            start: at.clone(),
+            boundary: boundary as i32,
+            roll: None,
+            ..before.clone()
+        };
         if served.is_some() {
-            (right.format, right.crew) = (CREW_FORMAT, range);
+            (right.format, right.crew) = (format.max(CREW_FORMAT), range);
         }
         if boundary != Boundary::Asked {
-            right.format = BOUNDARY_FORMAT;
+            right.format = right.format.max(BOUNDARY_FORMAT);
         }
         let start = served.map_or(self.state.lease_start, |served| served.0);
         let lease = LeaseGrant { sequence: 1, holder: self.id, start };

@@ -40,6 +40,8 @@ pub struct Run {
     pub splits: u32,
     /// Merges completed.
     pub merges: u32,
+    /// Ranges that have joined another crew.
+    pub joins: u32,
 }
 
 /// Clients and a nemesis for some virtual seconds, and where `moves`, somebody who changes the range's replicas.
@@ -50,7 +52,7 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
     let rng = SimRng::stream(seed, "nemesis");
     let registers = RefCell::new(BTreeMap::<String, Register>::new());
     let (commits, changes, snapshots, splits) = (Cell::new(0), Cell::new(0), Cell::new(0), Cell::new(0));
-    let merges = Cell::new(0);
+    let (merges, joins) = (Cell::new(0), Cell::new(0));
     // Of each key, the highest timestamp at which a read was served, and under whose lease.
     let served = RefCell::new(BTreeMap::<&str, (RangeId, u64, Timestamp)>::new());
     // The keys that a lease stands for, by captain and sequence.
@@ -194,7 +196,7 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
                     }
                 }
                 // A merge needs all replicas: mostly there are times of peace.
-                if world.merges && !seed.is_multiple_of(4) && rng.one_in(2) {
+                if (world.merges || world.regroups) && !seed.is_multiple_of(4) && rng.one_in(2) {
                     world.sleep(rng.between(1, 1_000)).await;
                     world.network.heal();
                     for node in 0..nodes {
@@ -306,10 +308,24 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
             }
             Ok(())
         };
-        let results =
-            futures_util::join!(client(1), client(2), client(3), reader, nemesis, mover, splitter, merger);
+        let regrouper = async {
+            let rng = SimRng::stream(seed, "regrouper");
+            while world.regroups && world.now_ms() < end - 3_600 {
+                world.sleep(rng.between(1, 30)).await;
+                let (node, key) = (rng.below(nodes as u64) as usize, *rng.choose(&KEYS));
+                if rng.one_in(8) {
+                    world.split_apart(node, &[key]).await;
+                } else if world.regroup(node, key, rng.choose::<&str>(&["a", KEYS[0], KEYS[1]])).await {
+                    joins.set(joins.get() + 1);
+                }
+            }
+            Ok(())
+        };
+        let results = futures_util::join!(
+            client(1), client(2), client(3), reader, nemesis, mover, splitter, merger, regrouper
+        );
         let all = [results.0, results.1, results.2, results.3, results.4, results.5, results.6, results.7];
-        all.into_iter().collect::<Result<Vec<()>, String>>()?;
+        all.into_iter().chain([results.8]).collect::<Result<Vec<()>, String>>()?;
         // Time for replicas that are none any more to find out.
         world.sleep(if moves { 12_000 } else { 3_000 }).await;
         for (node, id) in world.ids.iter().enumerate() {
@@ -353,6 +369,7 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
         snapshots: snapshots.get(),
         splits: splits.get(),
         merges: merges.get(),
+        joins: joins.get(),
     })
 }
 

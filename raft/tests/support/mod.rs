@@ -51,7 +51,7 @@ pub fn write(key: &str, ts: Timestamp, value: &str) -> Effects {
 /// Whose lease stands for a key, and that lease, where this store has it.
 pub fn lease_for(store: &Store, key: &str) -> Option<(RangeId, Lease)> {
     let captain = store.ranges().find(key.as_bytes())?.captain();
-    Some((captain, store.lease(captain)?))
+    Some((captain, store.crew_lease(captain)?))
 }
 
 pub async fn put(store: &Store, key: &str, value: &str) -> Result<Applied, ProposeError> {

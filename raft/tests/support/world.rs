@@ -37,6 +37,8 @@ pub struct World {
     pub splits: bool,
     /// Whether some of them get leases of their own.
     pub apart: bool,
+    /// Whether they go to other crews.
+    pub regroups: bool,
     /// Whether they are merged again.
     pub merges: bool,
     pub crashes: Cell<u32>,
@@ -77,6 +79,7 @@ impl World {
             config: StoreConfig { hlc_lead_micros: 50_000, faults, ..small() },
             splits: false,
             apart: false,
+            regroups: false,
             merges: false,
             crashes: Cell::new(0),
             describe: None,
@@ -248,6 +251,47 @@ impl World {
         false
     }
 
+    /// Has the range with `key` join the crew that has the key `to`, as a task of a node; whether that came about. Where the node has the first
+    /// lease only, that goes to who has the other one.
+    pub async fn regroup(&self, node: usize, key: &str, to: &str) -> bool {
+        let Some(store) = self.store(node) else { return false };
+        let ranges = store.ranges();
+        let found = ranges.find(key.as_bytes()).zip(ranges.find(to.as_bytes()));
+        let (Some((range, to)), Some((from, lease))) = (found, lease_for(&store, key)) else { return false };
+        let is_served = |other: &Arc<cairn_raft::command::RangeDescriptor>| {
+            (0..self.ids.len()).filter_map(|node| self.store(node)).any(|store| {
+                let (captain, ranges) = (other.captain(), store.ranges());
+                let has_all = |all: &[Arc<cairn_raft::command::RangeDescriptor>]| {
+                    all.iter().all(|of| of.captain() == captain)
+                };
+                ranges.over(&other.start, &other.end).is_some_and(has_all)
+                    && store
+                        .crew_lease(captain)
+                        .is_some_and(|lease| store.serves(captain, lease, store.hlc().last()))
+            })
+        };
+        if range.is_captain() && !ranges.iter().all(is_served) {
+            return false;
+        }
+        let (range, captain, outcome) = (range.range, to.captain(), Arc::new(parking_lot::Mutex::new(None)));
+        let slot = Arc::clone(&outcome);
+        self.spawn(node, async move {
+            let is_done =
+                match store.leaseholder_hint(captain).filter(|other| *other != store.identity().store) {
+                    Some(other) => store.cede(from, other).await.is_ok_and(|()| false),
+                    None => store.regroup(vec![range], lease, captain).await.is_ok(),
+                };
+            *slot.lock() = Some(is_done);
+        });
+        for _ in 0..500 {
+            self.sleep(1).await;
+            if let Some(outcome) = outcome.lock().take() {
+                return outcome;
+            }
+        }
+        false
+    }
+
     async fn split_as(&self, node: usize, keys: &[&str], apart: bool) -> bool {
         let Some(store) = self.store(node) else { return false };
         let outcome = Arc::new(parking_lot::Mutex::new(None));
@@ -259,7 +303,9 @@ impl World {
                 let done = if apart {
                     let found = lease_for(&store, std::str::from_utf8(&key).expect("it is a text"));
                     match found {
-                        Some((_, lease)) => store.split_apart(&key, lease).await.is_ok(),
+                        Some((_, lease)) => {
+                            store.split_apart(&key, cairn_raft::Boundary::Asked, lease).await.is_ok()
+                        }
                         None => false,
                     }
                 } else {

@@ -70,7 +70,7 @@ async fn lead_apart() -> Demo {
     until(async || first.split(&key(1_000_000)).await.is_ok()).await;
     for (number, at) in FIRSTS.into_iter().map(key).enumerate().rev() {
         until(async || match first.lease(FIRST_RANGE) {
-            Some(lease) => first.split_apart(&at, lease).await.is_ok(),
+            Some(lease) => first.split_apart(&at, cairn_raft::Boundary::Asked, lease).await.is_ok(),
             None => false,
         })
         .await;
