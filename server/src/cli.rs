@@ -218,6 +218,10 @@ struct StartArgs {
     #[arg(long, value_name = "SIZE", env = "CAIRN_RANGE_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
     range_max_size: Option<usize>,
 
+    /// On more than three nodes, give half of the ranges under one lease another one above this [default: 8GiB]
+    #[arg(long, value_name = "SIZE", env = "CAIRN_CREW_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
+    crew_max_size: Option<usize>,
+
     /// How much is logged, on standard error [default: info]
     #[arg(long, value_name = "LEVEL", env = "CAIRN_LOG_LEVEL", hide_env_values = true)]
     log_level: Option<LogLevel>,
@@ -352,6 +356,7 @@ fn start(args: StartArgs) -> Result<()> {
             .unwrap_or(defaults.replace_after),
         keep_leases: args.keep_leases.or(file.keep_leases).unwrap_or(defaults.keep_leases),
         range_max_bytes: args.range_max_size.or(file.range_max_size.map(|size| size.0)),
+        crew_max_bytes: args.crew_max_size.or(file.crew_max_size.map(|size| size.0)),
     };
     // A number without its unit would make a range of each row.
     if config.range_max_bytes.is_some_and(|bytes| bytes < 64 << 10) {

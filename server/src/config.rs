@@ -40,6 +40,8 @@ pub struct ConfigFile {
     pub keep_leases: Option<bool>,
     /// `--range-max-size`
     pub range_max_size: Option<Bytes>,
+    /// `--crew-max-size`
+    pub crew_max_size: Option<Bytes>,
     /// `--log-level`
     pub log_level: Option<LogLevel>,
 }

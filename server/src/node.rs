@@ -65,6 +65,8 @@ pub struct NodeConfig {
     pub keep_leases: bool,
     /// Ranges that are led here are split above so many bytes; none: as [`cairn_txn::Sizing`] has it, and not while the node is alone.
     pub range_max_bytes: Option<usize>,
+    /// Crews that are led here become two above so many bytes; none: as [`cairn_txn::Sizing`] has it.
+    pub crew_max_bytes: Option<usize>,
 }
 
 impl Default for NodeConfig {
@@ -84,6 +86,7 @@ impl Default for NodeConfig {
             replace_after: Duration::from_secs(300),
             keep_leases: false,
             range_max_bytes: None,
+            crew_max_bytes: None,
         }
     }
 }

@@ -1,11 +1,24 @@
-//! Making crews, and moving their leases, on request ([`crate::crews`]).
+//! Making crews, ending them, and moving their leases ([`crate::crews`]).
 //!
-//! Both end the tenure of the leaseholder that is asked, so its answer says little. What counts is what this node's own
+//! All of this ends the tenure of the leaseholder that is asked, so its answer says little. What counts is what this node's own
 //! replicas show: it is asked again until they show what was asked for, and that is served.
+//!
+//! # A crew that gains keys
+//!
+//! Ranges go from one crew to another between the tenures of both ([`cairn_raft::Store::regroup`]). The next leaseholder finds their intents and
+//! records as any that an earlier one has left, whether these were one part of a commit over crews or two; what it reads lies above all that
+//! was served of them. Beside that:
+//!
+//! - **No session goes on** in a tenure that has gained keys. A strong lock was taken at all crews that there were, and one may have
+//!   come and gone since ([`crate::gateway::catalog`]); a commit that was refused for keys which had left must stay so when they are back.
+//! - A snapshot that was readable there may lie below what the other crew had acknowledged: it is drawn again ([`crate::gateway::sides`]).
+//! - Who asks a crew that has ended is told so by its own node, as by a leaseholder whose keys are elsewhere. What has become of a commit
+//!   is asked of who has its anchor now.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::version::in_span;
 use cairn_raft::RangeId;
 use cairn_raft::command::Boundary;
 
@@ -14,11 +27,11 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::admit::unless_canceled;
 use crate::leaseholder::commit::changed_leaseholder;
 use crate::leaseholder::propose::no_timestamp;
-use crate::wire::{Body, NodeId, SplitAt};
+use crate::wire::{Body, NodeId, Regroup, Span, SplitAt};
 use crate::{CancelToken, Db, TxnError};
 
-/// No more crews are made on request: none ever ends, and some snapshots are drawn at all of them.
-const MOST_CREWS: usize = 64;
+/// No more crews are made: some snapshots are drawn at all of them.
+pub(crate) const MOST_CREWS: usize = 64;
 
 /// How long what may pass is waited for: a lease on its way, a replica that is behind, a large transaction.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -35,14 +48,10 @@ impl Db {
         let found =
             found.ok_or_else(|| TxnError::Unavailable("this node has no replica of the range".into()))?;
         if found.start == *at && found.is_captain() {
-            return Ok(());
+            // It may have come about by itself.
+            return self.patiently(cancel, || self.split(at)).await;
         }
         self.check_may_part(at)?;
-        if ranges.iter().any(|before| before.end == *at && before.captain() != found.captain()) {
-            return Err(TxnError::Unsupported(
-                "leading a range apart that begins where another crew ends".into(),
-            ));
-        }
         if ranges.captains().len() >= MOST_CREWS {
             return Err(TxnError::TooLarge(format!("a cluster can have at most {MOST_CREWS} leases")));
         }
@@ -56,38 +65,91 @@ impl Db {
             if has_end() { Ok(()) } else { Err(changed_leaseholder()) }
         };
         self.patiently(cancel, close).await?;
-        let made = || {
-            let found = self.store().ranges().find(at).cloned();
-            found.filter(|range| range.start == *at && range.is_captain())
-        };
+        let from = found.captain();
+        let ranges = self.store().ranges();
+        let mut behind = ranges.iter().filter(|range| range.start > *at);
+        let next = behind.find(|range| range.captain() != from || range.boundary() == Boundary::Asked);
+        let span = Span { start: at.clone(), end: next.map_or(end, |next| &next.start).clone() };
         let split = || async {
-            if made().is_none() {
-                // A range stays in its crew: only a new one begins another.
-                for first in self.in_the_way(at, found.captain()) {
-                    self.merge(&first).await?;
-                }
+            if self.captain_at(at).is_none() {
                 self.split_apart(at).await?;
             }
-            self.is_served(made().ok_or_else(changed_leaseholder)?.range).await?;
-            self.is_served(found.captain()).await
+            self.captain_at(at).map(|_| ()).ok_or_else(changed_leaseholder)
         };
-        self.patiently(cancel, split).await
+        self.patiently(cancel, split).await?;
+        self.fill_crew(from, &span, cancel).await
     }
 
-    /// Where the ranges of a captain's crew begin that have the keys from `at` on, up to one that somebody has asked for.
-    fn in_the_way(&self, at: &Bytes, captain: RangeId) -> Vec<Bytes> {
+    /// The captain that begins with a key.
+    fn captain_at(&self, at: &Bytes) -> Option<RangeId> {
         let ranges = self.store().ranges();
-        let behind = ranges.iter().skip_while(|range| range.start < *at).take_while(|range| {
-            range.captain() == captain && (range.start == *at || range.boundary() != Boundary::Asked)
-        });
-        behind.map(|range| range.start.clone()).collect()
+        ranges.find(at).filter(|range| range.start == *at && range.is_captain()).map(|range| range.range)
+    }
+
+    /// A span begins with a captain that was split apart `from` another one: all that this one has there goes with it.
+    pub(crate) async fn fill_crew(
+        &self,
+        from: RangeId,
+        span: &Span,
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        let fill = || async {
+            let Some(captain) = self.captain_at(&span.start) else {
+                // Somebody has ended it since.
+                return Ok(());
+            };
+            self.is_served(captain).await?;
+            self.regroup(from, Regroup { span: span.clone(), captain }).await?;
+            if self.store().ranges().has_ended(from) { Ok(()) } else { self.is_served(from).await }
+        };
+        self.patiently(cancel, fill).await
+    }
+
+    /// Has the crews on both sides of the key `at` be one: that whose captain begins first.
+    pub(crate) async fn join_crews_at(&self, at: &Bytes) -> Result<(), TxnError> {
+        let two = || {
+            let ranges = self.store().ranges();
+            let sides = [ranges.before(at).filter(|_| !at.is_empty())?.captain(), ranges.find(at)?.captain()];
+            let mut captains = ranges.iter().map(|range| range.range).filter(|range| sides.contains(range));
+            (sides[0] != sides[1]).then(|| captains.next().zip(captains.next()))
+        };
+        if two().is_none() {
+            return Ok(());
+        }
+        let join = || async {
+            if let Some(captains) = two() {
+                let (captain, ends) = captains.ok_or_else(changed_leaseholder)?;
+                self.regroup(ends, Regroup { span: Span::default(), captain }).await?;
+            }
+            self.is_served(self.captain_of(at)).await
+        };
+        self.patiently(&CancelToken::default(), join).await
+    }
+
+    /// One attempt to have ranges go `from` a crew to another one, and be served there.
+    async fn regroup(&self, from: RangeId, regroup: Regroup) -> Result<(), TxnError> {
+        let (Span { start, end }, captain) = (regroup.span.clone(), regroup.captain);
+        let is_done = || {
+            let ranges = self.store().ranges();
+            !ranges.iter().any(|range| range.captain() == from && in_span(&range.start, &start, &end))
+        };
+        if is_done() {
+            return Ok(());
+        }
+        match self.crew(from).target() {
+            Target::Local(leaseholder) => leaseholder.regroup(&regroup).await?,
+            Target::Remote(link) => {
+                link.look(None, Body::Regroup(regroup), None, &CancelToken::default()).await?;
+            }
+        }
+        if is_done() { self.is_served(captain).await } else { Err(changed_leaseholder()) }
     }
 
     /// One attempt to have a range begin with the key `at` that is led by itself from now on, as what will be split from it.
     pub async fn split_apart(&self, at: &Bytes) -> Result<(), TxnError> {
         self.check_may_part(at)?;
         match self.crew(self.captain_of(at)).target() {
-            Target::Local(leaseholder) => leaseholder.split_apart(at).await,
+            Target::Local(leaseholder) => leaseholder.split_apart(at, Boundary::Asked).await,
             Target::Remote(link) => {
                 let body = Body::SplitApart(SplitAt { key: at.clone() });
                 link.look(None, body, None, &CancelToken::default()).await.map(|_| ())
@@ -143,7 +205,7 @@ impl Db {
             // An attempt is not cut short: a leaseholder that is about to split holds large transactions off.
             match attempt().await {
                 Err(TxnError::Retry { .. } | TxnError::Unavailable(_))
-                    if env.clock.monotonic_nanos() < until => {}
+                    if env.clock.monotonic_nanos() < until && !self.store().is_closed() => {}
                 outcome => return outcome,
             }
             unless_canceled(cancel, env.runtime.sleep(TRY_AGAIN)).await?;
@@ -152,6 +214,28 @@ impl Db {
 }
 
 impl Leaseholder {
+    /// Takes the next step by which its ranges in a span go to another crew, which ends this tenure: its lease goes where that one's is; they
+    /// go; its captain does, if that is among them.
+    pub(crate) async fn regroup(&self, Regroup { span, captain }: &Regroup) -> Result<(), TxnError> {
+        let (lease, ranges) = (self.lease()?, self.store.ranges());
+        let own = ranges.iter().filter(|range| range.captain() == self.captain);
+        let own = own.filter(|range| in_span(&range.start, &span.start, &span.end));
+        let mut going: Vec<RangeId> = own.map(|range| range.range).collect();
+        if going.is_empty() {
+            return Ok(());
+        }
+        let node = self.store.leaseholder_hint(*captain).ok_or_else(changed_leaseholder)?;
+        if node != self.store.identity().store {
+            return self.cede(node).await;
+        }
+        if going == [self.captain] {
+            self.db.upgrade().ok_or_else(changed_leaseholder)?.confirm_all_keys().await?;
+        } else {
+            going.retain(|range| *range != self.captain);
+        }
+        self.gives_keys_away(self.store.regroup(going, lease, *captain)).await
+    }
+
     /// Has the node `to` lead this crew.
     pub(crate) async fn cede(&self, to: NodeId) -> Result<(), TxnError> {
         if to == self.store.identity().store {

@@ -129,7 +129,7 @@ pub(crate) fn parts_of(ranges: &Ranges, start: &Bytes, end: &Bytes) -> Option<Ve
 }
 
 impl Db {
-    /// Whether there are several crews, as far as is known here.
+    /// Whether there are several crews, or were since this node was started, as far as is known here.
     #[inline]
     pub(crate) fn is_apart(&self) -> bool {
         self.is_apart.load(Ordering::SeqCst)
@@ -198,13 +198,14 @@ impl Db {
 
     /// All crews, the first one first.
     pub(crate) fn crews(&self) -> Vec<Arc<Crew>> {
-        if self.store().is_split() {
-            for captain in self.store().ranges().captains() {
-                self.crew(*captain);
-            }
+        let ranges = self.store().ranges();
+        for captain in ranges.captains() {
+            self.crew(*captain);
         }
+        // One that has ended is kept: its captain may be one again, and must not hear the same numbers twice from this gateway.
         let others = self.others.read();
-        std::iter::once(&self.first).chain(others.values()).map(Arc::clone).collect()
+        let others = others.values().filter(|crew| !ranges.has_ended(crew.captain));
+        std::iter::once(&self.first).chain(others).map(Arc::clone).collect()
     }
 
     /// The leaseholders on this node.

@@ -257,12 +257,12 @@ pub async fn clear(
     Ok(())
 }
 
-/// Nobody wants ranges to begin in some spans any more: those that were asked for may be merged ([`crate::sizing`]).
+/// Nobody wants ranges to begin in some spans any more: those that were asked for may be merged, and their crews may end ([`crate::sizing`]).
 async fn drop_boundaries(leaseholder: &Leaseholder, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
     let ranges = leaseholder.store.ranges();
     for range in ranges.iter() {
         let is_within = spans.iter().any(|(start, end)| version::in_span(&range.start, start, end));
-        if is_within && range.boundary() == Boundary::Asked && !range.is_captain() {
+        if is_within && range.boundary() == Boundary::Asked {
             leaseholder.store.mark(&range.start, Boundary::Dropped).await.map_err(no_timestamp)?;
         }
     }
@@ -270,7 +270,7 @@ async fn drop_boundaries(leaseholder: &Leaseholder, spans: &[(Bytes, Bytes)]) ->
 }
 
 /// Whether a span has versions, past or present.
-fn has_anything(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Result<bool> {
+pub(crate) fn has_anything(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Result<bool> {
     let mut rows = engine.iter(Cf::Data, start, end)?;
     rows.seek_to_first();
     rows.status()?;

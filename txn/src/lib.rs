@@ -33,6 +33,6 @@ pub use leaseholder::admit::unless_canceled;
 pub use leaseholder::commit::CONCURRENT_UPDATE;
 pub use leaseholder::lock_table::LockEntry;
 pub use leaseholder::watched::Watch;
-pub use sizing::{Cut, Sizing, Touched, cuts};
+pub use sizing::Sizing;
 pub use strength::LockStrength;
 pub use txn::{Around, CancelToken, Isolation, Savepoint, Scan, Txn, TxnOptions, Value, View};

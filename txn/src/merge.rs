@@ -18,18 +18,10 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const TRY_AGAIN: Duration = Duration::from_millis(5);
 
 impl Db {
-    /// Has no range begin with the key `at`: one that does becomes a part of the one before.
+    /// Has no range begin with the key `at`: one that does becomes a part of the one before. If these are of two crews, those become one.
     pub async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
-        let captain = self.captain_of(at);
-        if self
-            .store()
-            .ranges()
-            .iter()
-            .any(|before| !at.is_empty() && before.end == *at && before.captain() != captain)
-        {
-            return Err(TxnError::Unsupported("merging ranges that are led apart".into()));
-        }
-        match &self.crew(captain).target() {
+        self.join_crews_at(at).await?;
+        match &self.crew(self.captain_of(at)).target() {
             Target::Local(leaseholder) => leaseholder.merge(at).await,
             Target::Remote(link) => {
                 let body = Body::Merge(SplitAt { key: at.clone() });

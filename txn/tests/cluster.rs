@@ -13,6 +13,8 @@ mod cluster;
 mod crews;
 #[path = "support/history.rs"]
 mod history;
+#[path = "cluster/regroup.rs"]
+mod regroup;
 #[path = "cluster/scenes.rs"]
 mod scenes;
 #[path = "cluster/sizing.rs"]
@@ -186,6 +188,16 @@ fn a_lease_that_is_ceded_moves_within_a_tenth_of_a_second() {
 /// Clients at every node, and everything that can happen to them, for some virtual seconds. Returns transactions that have committed, and how many have
 /// outlived a lease, as far as the nodes know that have not died since. `apart`: rows are led by different nodes.
 fn misfortune(seed: u64, faults: Faults, apart: bool) -> Result<(usize, u64), Violation> {
+    misfortune_with(seed, faults, apart, async |_| {})
+}
+
+/// The same, with something else that happens `between` two misfortunes.
+fn misfortune_with(
+    seed: u64,
+    faults: Faults,
+    apart: bool,
+    between: impl AsyncFn(&Cluster),
+) -> Result<(usize, u64), Violation> {
     let rng = Seeded::new(seed ^ 0x5eed);
     let mut weather = Weather::of(&rng);
     if rng.below(2) == 0 {
@@ -235,6 +247,7 @@ fn misfortune(seed: u64, faults: Faults, apart: bool) -> Result<(usize, u64), Vi
         };
         (0..NODES).for_each(clients_of);
         while cluster.now_ms() < end {
+            between(&cluster).await;
             cluster.sleep_ms(1 + rng.below(150)).await;
             let (one, other) = (rng.below(NODES as u64) as usize, rng.below(NODES as u64) as usize);
             match rng.below(11) {

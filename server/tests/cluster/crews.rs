@@ -223,8 +223,23 @@ async fn ranges_that_are_there_already_are_led_apart() {
     }
     let is_apart = ranges(&client, "t").await.into_iter().map(|(range, crew, _)| range == crew && crew != 1);
     assert_eq!(is_apart.collect::<Vec<_>>(), [false, true, true, false]);
-    assert_eq!(state(&client, "ALTER TABLE t SPLIT AT VALUES (30) APART").await, "0A000");
-    assert_eq!(state(&client, "ALTER TABLE t MERGE AT VALUES (20)").await, "0A000");
+    for (sql, expected) in [
+        ("ALTER TABLE t SPLIT AT VALUES (30) APART", vec![false, true, true, true]),
+        ("ALTER TABLE t MERGE AT VALUES (20)", vec![false, true, true]),
+        ("ALTER TABLE t MERGE AT VALUES (10)", vec![false, true]),
+    ] {
+        client.batch_execute(sql).await.unwrap();
+        // The leaseholder may be ahead of this node.
+        let mut is_apart = Vec::new();
+        for _ in 0..100 {
+            is_apart = ranges(&client, "t").await.into_iter().map(|(_, crew, _)| crew != 1).collect();
+            if is_apart == expected {
+                break;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+        assert_eq!(is_apart, expected, "{sql}");
+    }
     assert_eq!(number(&client, "SELECT sum(id) FROM t").await, 780);
     client.batch_execute("TRUNCATE t; INSERT INTO t VALUES (15)").await.unwrap();
     assert_eq!(number(&client, "SELECT sum(id) FROM t").await, 15);

@@ -117,7 +117,7 @@ impl Session {
         // A crew has keys of one index only: whatever lies behind, as all tables that are still to come, stays with the catalog.
         let end = Bytes::copy_from_slice(&key::index_end(table.indexes[position].id));
         if split.apart {
-            // What is there already is led apart by way of the range before, which has to be of its crew.
+            // From behind, so that each range changes its crew once.
             keys.sort_unstable_by(|a, b| b.cmp(a));
         }
         for key in keys {

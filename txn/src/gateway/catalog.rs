@@ -27,8 +27,8 @@
 //! paused or cut off has no lease, and so neither confirms locks nor draws snapshots.
 //!
 //! A crew may be split from another one at any time, and a gateway may not know yet. So a warning is for *keys*, and refused
-//! by who does not have them all; together they are all keys. Who has strong locks names the keys as they were when it took the first. As a crew never gains
-//! any, none was born since: else the commit fails, as that one may have granted weak locks. One that is born behind the warning
+//! by who does not have them all; together they are all keys. Who has strong locks names the keys as they were when it took the first. As no lock outlives
+//! a gain of keys ([`crate::apart`]), none was born since: else the commit fails, as that one may have granted weak locks. One that is born behind the warning
 //! is a new tenure. A gateway that knows of one crew only warns nobody, and is refused by a leaseholder who knows better.
 //!
 //! # What it costs
@@ -55,7 +55,7 @@ use crate::leaseholder::watched::{Watch, touches};
 use crate::strength::Strengths;
 use crate::wire::convert::malformed;
 use crate::wire::{Body, Outcome, Span, Warn};
-use crate::{Db, Isolation, LockStrength, Txn, TxnError};
+use crate::{CancelToken, Db, Isolation, LockStrength, Txn, TxnError};
 
 /// No leaseholder's watch, and no catalog's.
 const UNKNOWN: Watch = Watch { lease: u64::MAX, count: u64::MAX };
@@ -127,6 +127,12 @@ impl Db {
     /// Whether a lock is one that is taken at all crews.
     pub(crate) fn is_strong(&self, key: &[u8], strength: LockStrength) -> bool {
         strength >= LockStrength::Share && self.is_of_catalog(key)
+    }
+
+    /// Fails unless the leaseholders say that they serve all keys, as they are known here.
+    pub(crate) async fn confirm_all_keys(&self) -> Result<(), TxnError> {
+        let warning = Warning { keys: self.all_keys()?, changes: false };
+        warning.give_by(self, &CancelToken::default()).await.map(|_| ())
     }
 
     /// Whose all keys are, as far as is known here.
@@ -300,7 +306,10 @@ impl Warning {
 
     /// Warns; returns a timestamp below which nothing may be committed.
     pub(crate) async fn give(&self, asking: &Asking<'_>) -> Result<Timestamp, TxnError> {
-        let (db, cancel) = (asking.db, &asking.options.cancel);
+        self.give_by(asking.db, &asking.options.cancel).await
+    }
+
+    async fn give_by(&self, db: &Db, cancel: &CancelToken) -> Result<Timestamp, TxnError> {
         let warned = self.keys.iter().map(|(captain, start, end)| async move {
             // The first crew counts the commit itself.
             let counts = self.changes && *captain != FIRST_RANGE;

@@ -449,6 +449,9 @@ impl RemoteLeaseholder {
                     reason
                 }
             };
+            if self.captain != FIRST_RANGE && self.store.ranges().has_ended(self.captain) {
+                return Err(Failed::Elsewhere);
+            }
             let now = env.clock.monotonic_nanos();
             let since = *failing_since.get_or_insert(now);
             if now - since > PATIENCE.as_nanos() as u64 {

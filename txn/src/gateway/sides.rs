@@ -89,7 +89,17 @@ impl Txn {
     /// Turns to who has `key`.
     #[inline]
     pub(crate) fn turn_to(&mut self, key: &[u8]) -> Result<(), TxnError> {
-        if self.db.is_apart() { self.turn(self.db.captain_of(key)) } else { Ok(()) }
+        if self.db.is_apart() { self.turn_to_keys(self.db.captain_of(key)) } else { Ok(()) }
+    }
+
+    /// Turns to a crew's leaseholder for keys that it may have got since the snapshot was drawn, from one whose clock was ahead.
+    fn turn_to_keys(&mut self, captain: RangeId) -> Result<(), TxnError> {
+        self.turn(captain)?;
+        let may_miss = !self.wants_snapshot && !self.is_drawn_everywhere() && self.options.as_of.is_none();
+        if may_miss && self.read_ts <= self.db.store().ranges().regrouped() {
+            self.is_readable = false;
+        }
+        Ok(())
     }
 
     /// Turns to a crew's leaseholder.
@@ -158,7 +168,7 @@ impl Txn {
             return Ok(None);
         }
         let (captain, part) = self.db.first_part(scan);
-        self.turn(captain)?;
+        self.turn_to_keys(captain)?;
         Ok(Some(part))
     }
 

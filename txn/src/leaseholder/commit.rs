@@ -138,6 +138,9 @@ impl Leaseholder {
         let commit_ts = self.validate_and_choose(&mut latch, &mut writes, choice, patience.cancel).await?;
         let own = Own { latch: Some(latch.set()), ..Own::default() };
         let moves = (isolation == Isolation::Serializable).then_some(read_ts);
+        if !self.store.is_alone() {
+            self.reaches.note(node != self.store.identity().store, &writes, locks.as_slice(), reads);
+        }
         self.confirm(&writes, locks, reads, (moves, commit_ts), own, patience.cancel).await?;
         if !self.faults.forget_writes {
             writes.iter().for_each(|write| self.last_writes.wrote(&write.key, commit_ts));

@@ -82,6 +82,7 @@ use self::timestamp_cache::TimestampCache;
 use self::watched::Watched;
 use crate::garbage::Sweeps;
 use crate::sizing::load::Samples;
+use crate::sizing::parting::Reaches;
 use crate::{CancelToken, Db, Faults, TxnError};
 
 /// What a leaseholder knows in memory.
@@ -98,6 +99,8 @@ pub struct Leaseholder {
     pub committers: Committers,
     /// Where some of them were.
     pub(crate) samples: Samples,
+    /// The same with what these have read and locked, where there are other nodes.
+    pub(crate) reaches: Reaches,
     /// Where all is deleted.
     pub gaps: Arc<Gaps>,
     /// Requests under way.
@@ -124,8 +127,10 @@ pub struct Leaseholder {
     pub prepared: AllPrepared,
     /// No transaction may begin to lay intents: a range is about to be split apart.
     holds_intents_off: AtomicBool,
+    /// Held by who is about to do that.
+    gives_away: tokio::sync::Mutex<()>,
     /// The way to other crews' leaseholders.
-    db: Weak<Db>,
+    pub(crate) db: Weak<Db>,
     /// Set when that is over.
     ended: CancelToken,
     /// Commits into the watched span.
@@ -170,6 +175,7 @@ impl Leaseholder {
             last_writes: LastWrites::new(floor),
             committers: Committers::default(),
             samples: Samples::default(),
+            reaches: Reaches::default(),
             gaps,
             latches: Arc::new(Latches::new(Arc::clone(&slots), told)),
             locks: LockTable::new(config.objects.clone()),
@@ -183,6 +189,7 @@ impl Leaseholder {
             keys,
             prepared: AllPrepared::default(),
             holds_intents_off: AtomicBool::new(false),
+            gives_away: tokio::sync::Mutex::default(),
             db: Arc::downgrade(db),
             ended: CancelToken::default(),
             watched: Watched::new(config.watched.clone(), lease.sequence, store.identity().store),

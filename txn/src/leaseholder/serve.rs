@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::{Timestamp, local_keys};
+use cairn_raft::Boundary;
 use prost::Message;
 
 use super::commit::{CommitRequest, TxnIdentity, changed_leaseholder};
@@ -203,7 +204,10 @@ impl Leaseholder {
             Body::AskIntents(asked) => return self.answer_for_intents(&asked).await.map(Outcome::AreThere),
             Body::Conclude(word) => return self.take_conclusion(&word).await.map(|()| DONE),
             Body::Split(split) => return self.split(&split.key).await.map(|()| DONE),
-            Body::SplitApart(split) => return self.split_apart(&split.key).await.map(|()| DONE),
+            Body::SplitApart(split) => {
+                return self.split_apart(&split.key, Boundary::Asked).await.map(|()| DONE);
+            }
+            Body::Regroup(regroup) => return self.regroup(&regroup).await.map(|()| DONE),
             Body::Cede(to) => return self.cede(to).await.map(|()| DONE),
             Body::Clear(wire::Clear { span, given_up }) => {
                 return garbage::clear(self, &[(span.start, span.end)], Timestamp(given_up))

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_raft::{Lease, LeaseChanges, RangeId};
+use cairn_raft::{Boundary, Lease, LeaseChanges, ProposeError, RangeId};
 
 use super::admit::unless_canceled;
 use super::commit::changed_leaseholder;
@@ -70,19 +70,29 @@ impl Leaseholder {
 
     /// Has a range begin with the key `at` that another node can lead, as what will be split from it. This tenure ends with it, and
     /// another one begins.
-    ///
-    /// What commits over several crews have left there is found by both sides, as any that a leaseholder has left; those over ranges are waited for. Of a large
-    /// transaction each side would find a part only while it goes on: so there must be none, nor may one begin meanwhile.
-    pub async fn split_apart(&self, at: &Bytes) -> Result<(), TxnError> {
+    pub async fn split_apart(&self, at: &Bytes, boundary: Boundary) -> Result<(), TxnError> {
         if self.store.is_alone() {
             return Err(TxnError::Unsupported("leading ranges apart on a single node".into()));
         }
+        self.gives_keys_away(self.store.split_apart(at, boundary, self.lease)).await
+    }
+
+    /// Makes a `change` that takes keys from the crew.
+    ///
+    /// What commits over several crews have left there is found by both sides, as any that a leaseholder has left; those over ranges are waited for. Of a large
+    /// transaction each side would find a part only while it goes on: so there must be none, nor may one begin meanwhile.
+    pub(crate) async fn gives_keys_away(
+        &self,
+        change: impl Future<Output = Result<(), ProposeError>>,
+    ) -> Result<(), TxnError> {
+        // One that is refused must not let intents in again while another one waits.
+        let _one_at_a_time = self.gives_away.lock().await;
         self.holds_intents_off.store(true, Ordering::SeqCst);
         let mut patience = self.store.env().runtime.sleep(PATIENCE);
         let outcome = loop {
             if self.holders.is_empty() {
                 let _nothing_is_owed = self.debts.crew.write().await;
-                break self.store.split_apart(at, self.lease).await.map_err(no_timestamp);
+                break change.await.map_err(no_timestamp);
             }
             tokio::select! {
                 biased;
@@ -177,7 +187,12 @@ pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(),
     let store = db.store();
     let leaseholder = Arc::new(Leaseholder::new(db, crew.captain, lease));
     // Before recovery, which leaves alone what gateways go on with.
-    let told = if store.is_alone() { Vec::new() } else { db.gather(crew, &leaseholder).await };
+    let mut told = if store.is_alone() { Vec::new() } else { db.gather(crew, &leaseholder).await };
+    let roll = store.descriptor(crew.captain).and_then(|captain| captain.roll.clone());
+    if roll.is_some_and(|roll| roll.grown_in == lease.sequence) {
+        // What they have locked stood for fewer keys ([`crate::apart`]).
+        told.clear();
+    }
     let unfinished = recovery::recover(&leaseholder, &resume::with_intents(&told)).await?;
     let kept = store.thresholds().gc.max(Timestamp(1));
     db.went_on(leaseholder.go_on(told, unfinished)?);
@@ -264,7 +279,7 @@ async fn take_up(db: &Arc<Db>, crew: &Crew) -> Result<(), TxnError> {
         // It stops, and says so.
         return Ok(());
     }
-    let held = db.store().lease(crew.captain);
+    let held = db.store().crew_lease(crew.captain);
     if let Target::Local(leaseholder) = crew.target() {
         if held == Some(leaseholder.lease) {
             return Ok(());

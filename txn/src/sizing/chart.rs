@@ -231,6 +231,11 @@ impl Chart {
         known.range.boundary() != Boundary::Asked && self.ranges[left].range.end == known.range.start
     }
 
+    /// The ranges, ascending, with their sizes.
+    pub(super) fn sizes(&self) -> Vec<(&RangeDescriptor, u64)> {
+        self.ranges.iter().map(|known| (&*known.range, known.bytes)).collect()
+    }
+
     /// The range of a step.
     pub(super) fn range(&self, step: Step) -> &Arc<RangeDescriptor> {
         &self.ranges[step.at()].range

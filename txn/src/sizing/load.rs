@@ -55,10 +55,17 @@ impl Cut {
     /// Whether both sides have a fair share of the commits, and few cross.
     pub fn is_good(&self) -> bool {
         let all = self.before + self.behind + self.across;
-        all >= FEWEST && self.across * CROSSING <= all && self.before.min(self.behind) * LESSER >= all
+        self.is_seldom_crossed() && self.before.min(self.behind) * LESSER >= all
     }
 
-    fn through(at: Bytes, commits: &[Touched]) -> Cut {
+    /// The latter alone.
+    pub(super) fn is_seldom_crossed(&self) -> bool {
+        let all = self.before + self.behind + self.across;
+        all >= FEWEST && self.across * CROSSING <= all
+    }
+
+    /// How some commits lie to the key `at`.
+    pub(super) fn through(at: Bytes, commits: &[Touched]) -> Cut {
         let before = commits.iter().filter(|commit| commit.last < at).count();
         let behind = commits.iter().filter(|commit| commit.first >= at).count();
         Cut { at, before, behind, across: commits.len() - before - behind }
@@ -66,7 +73,7 @@ impl Cut {
 }
 
 /// The cuts before the first keys of some commits, ascending. No other one parts them better.
-pub fn cuts(commits: &[Touched]) -> Vec<Cut> {
+fn cuts(commits: &[Touched]) -> Vec<Cut> {
     let mut firsts: Vec<&Bytes> = commits.iter().map(|commit| &commit.first).collect();
     let mut lasts: Vec<&Bytes> = commits.iter().map(|commit| &commit.last).collect();
     firsts.sort_unstable();
@@ -106,21 +113,29 @@ impl Samples {
     /// These are committed together, ascending.
     #[inline]
     pub(crate) fn note(&self, writes: &[VersionWrite]) {
-        let number = self.commits.fetch_add(1, Ordering::Relaxed);
-        // By the golden ratio: what clients do in turn keeps in step with any fixed stride.
-        if number.wrapping_mul(0x9e37_79b9_7f4a_7c15).leading_zeros() >= RARITY {
-            self.keep(number, writes);
+        if let Some(number) = self.count()
+            && let (Some(first), Some(last)) = (writes.first(), writes.last())
+        {
+            self.keep(number, &first.key, &last.key);
         }
     }
 
+    /// Counts a commit; its number, if it is to be kept.
+    #[inline]
+    pub(super) fn count(&self) -> Option<u64> {
+        let number = self.commits.fetch_add(1, Ordering::Relaxed);
+        // By the golden ratio: what clients do in turn keeps in step with any fixed stride.
+        (number.wrapping_mul(0x9e37_79b9_7f4a_7c15).leading_zeros() >= RARITY).then_some(number)
+    }
+
+    /// Keeps a commit by its lowest key and its highest one.
     #[cold]
-    fn keep(&self, number: u64, writes: &[VersionWrite]) {
-        let (Some(first), Some(last)) = (writes.first(), writes.last()) else { return };
-        if first.key.len().max(last.key.len()) > LONGEST_KEY {
+    pub(super) fn keep(&self, number: u64, first: &[u8], last: &[u8]) {
+        if first.len().max(last.len()) > LONGEST_KEY {
             return;
         }
         // Keys share their memory with all that was written with them.
-        let (first, last) = (Bytes::copy_from_slice(&first.key), Bytes::copy_from_slice(&last.key));
+        let (first, last) = (Bytes::copy_from_slice(first), Bytes::copy_from_slice(last));
         let mut kept = self.kept.lock();
         if kept.len() == KEPT {
             kept.pop_front();

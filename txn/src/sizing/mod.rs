@@ -1,4 +1,4 @@
-//! Ranges split and merge by themselves, within their crew.
+//! Ranges split and merge by themselves, within their crew; and crews come and go ([`parting`]).
 //!
 //! A task of each leaseholder looks, as long as anything happens, how its ranges have grown ([`cairn_raft::Store::growth`]) and where
 //! commits fall ([`load`]). What follows from that is decided by a [`chart::Chart`], which does nothing itself. Sizes are kept up to date by what
@@ -10,6 +10,7 @@
 mod chart;
 mod count;
 pub(crate) mod load;
+pub(crate) mod parting;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,16 +18,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf};
 use cairn_kv::seam;
+use cairn_raft::Boundary;
 use cairn_raft::command::RangeDescriptor;
-use cairn_raft::{Boundary, RangeId};
 
 use self::chart::{AT_REST, Chart, Step};
 use self::count::Count;
-pub use self::load::{Cut, Touched, cuts};
+use self::parting::Parting;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::propose::no_timestamp;
 use crate::leaseholder::tenure::after;
-use crate::{Db, DbConfig, TxnError};
+use crate::{DbConfig, TxnError};
 
 /// When ranges split and merge by themselves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,25 +38,24 @@ pub struct Sizing {
     pub splits_alone: bool,
     /// A range is busy with so many commits a second (default 2,000).
     pub busy: u64,
+    /// A crew whose ranges have more bytes becomes two, where there are more than three nodes (default 8 GiB).
+    pub crew_bytes: u64,
+    /// So does one that is busy, where that helps (default true).
+    pub parts_busy: bool,
     /// Between two looks (default 1 s).
     pub look_every: Duration,
 }
 
 impl Default for Sizing {
     fn default() -> Sizing {
-        Sizing { max_bytes: 128 << 20, splits_alone: false, busy: 2_000, look_every: Duration::from_secs(1) }
-    }
-}
-
-impl Db {
-    /// Where a captain's crew could be cut, by the last commits under its lease; nowhere unless this node has that.
-    pub fn cuts(&self, captain: RangeId) -> Vec<Cut> {
-        let Some(leaseholder) = self.named_crew(captain).and_then(|crew| crew.leaseholder()) else {
-            return Vec::new();
-        };
-        let (mut cuts, lowest) = (cuts(&leaseholder.samples.since(0)), behind_catalog(&self.config));
-        cuts.retain(|cut| cut.at >= lowest);
-        cuts
+        Sizing {
+            max_bytes: 128 << 20,
+            splits_alone: false,
+            busy: 2_000,
+            crew_bytes: 8 << 30,
+            parts_busy: true,
+            look_every: Duration::from_secs(1),
+        }
     }
 }
 
@@ -69,7 +69,14 @@ pub(crate) fn behind_catalog(config: &DbConfig) -> Bytes {
 
 /// The background task of a leaseholder; no range is to begin below `lowest`. It ends with the tenure.
 pub(crate) async fn keep_sized(leaseholder: Weak<Leaseholder>, sizing: Sizing, lowest: Bytes) {
-    let mut sizer = Sizer { sizing, lowest, chart: Chart::new(sizing), commits: 0, nanos: None };
+    let mut sizer = Sizer {
+        sizing,
+        lowest,
+        chart: Chart::new(sizing),
+        parting: Parting::default(),
+        commits: 0,
+        nanos: None,
+    };
     // Entries that the store has applied, and looks since that has changed or there was something to do.
     let (mut applied, mut idle) = (0, 0);
     while let Some(leaseholder) = after(sizing.look_every, &leaseholder).await {
@@ -94,6 +101,7 @@ struct Sizer {
     sizing: Sizing,
     lowest: Bytes,
     chart: Chart,
+    parting: Parting,
     /// The leaseholder's commits, and monotonic time, at the last look.
     commits: u64,
     nanos: Option<u64>,
@@ -119,6 +127,10 @@ impl Sizer {
         let per_second = (commits - before).saturating_mul(1_000_000_000) / passed;
         self.chart.observe(&growth, &leaseholder.samples.since(before), per_second);
 
+        if !is_alone {
+            self.parting.observe(&self.sizing, leaseholder, per_second);
+        }
+
         let (steps, mut read) = (self.chart.steps(is_alone), 0);
         for step in &steps {
             match self.take(leaseholder, *step).await {
@@ -134,7 +146,9 @@ impl Sizer {
                 break;
             }
         }
-        Ok(!steps.is_empty())
+        let regroups =
+            !is_alone && self.parting.act(&self.sizing, leaseholder, &self.chart, &self.lowest).await?;
+        Ok(regroups || !steps.is_empty())
     }
 
     /// Returns how many bytes were read for it.

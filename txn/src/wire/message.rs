@@ -50,7 +50,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51, 60, 61"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51, 55, 60, 61"
     )]
     pub body: Option<Body>,
 }
@@ -189,6 +189,9 @@ pub enum Body {
     /// The lease is to be this node's.
     #[prost(uint64, tag = "51")]
     Cede(u64),
+    /// Ranges are to go to another crew.
+    #[prost(message, tag = "55")]
+    Regroup(Regroup),
     /// A step: a commit over several crews is prepared.
     #[prost(message, tag = "38")]
     Prepare(Prepare),
@@ -349,6 +352,17 @@ pub struct SplitAt {
     /// Its first key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
+}
+
+/// See [`Body::Regroup`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Regroup {
+    /// Those of the crew that is asked which begin here.
+    #[prost(message, required, tag = "1")]
+    pub span: Span,
+    /// Their captain to be.
+    #[prost(uint64, tag = "2")]
+    pub captain: u64,
 }
 
 /// See [`Body::Announce`].

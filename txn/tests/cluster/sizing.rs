@@ -5,23 +5,22 @@ use std::time::Duration;
 
 use cairn_kv::sim::SimRng;
 use cairn_raft::Boundary;
-use cairn_raft::store::FIRST_RANGE;
-use cairn_txn::{CancelToken, Cut, Db, DbConfig, Sizing, TxnOptions};
+use cairn_txn::{CancelToken, Db, DbConfig, Sizing, TxnOptions};
 
 use super::bytes;
 use super::cluster::Cluster;
 
-const LOOK_MS: u64 = 50;
+pub const LOOK_MS: u64 = 50;
 
 /// What lies before `d` is the catalog.
-fn config(sizing: Sizing) -> DbConfig {
+pub fn config(sizing: Sizing) -> DbConfig {
     let sizing = Sizing { look_every: Duration::from_millis(LOOK_MS), ..sizing };
     let watched = Some((bytes("c"), bytes("d")));
     DbConfig { sizing: Some(sizing), watched, max_buffer_bytes: 2_000, ..DbConfig::default() }
 }
 
 /// Writes, or deletes, in one transaction.
-async fn write(db: Arc<Db>, keys: Vec<String>, value: Option<&'static str>) {
+pub async fn write(db: Arc<Db>, keys: Vec<String>, value: Option<&'static str>) {
     let mut txn = db.begin(TxnOptions::default());
     for key in keys {
         match value {
@@ -32,7 +31,7 @@ async fn write(db: Arc<Db>, keys: Vec<String>, value: Option<&'static str>) {
     txn.commit().await.expect("nobody is in its way");
 }
 
-fn rows(table: char, count: u32) -> Vec<String> {
+pub fn rows(table: char, count: u32) -> Vec<String> {
     (0..count).map(|number| format!("{table}{number:04}")).collect()
 }
 
@@ -98,7 +97,6 @@ fn load_splits_a_range_unless_its_commits_would_cross() {
                 })
             };
             futures_util::future::join_all((0..16).map(client)).await;
-            assert_eq!(db.cuts(FIRST_RANGE).iter().any(Cut::is_good), !crosses);
             let found = boundaries(&db);
             assert_eq!(found.is_empty(), crosses, "{found:?}");
             assert!(found.iter().all(|(_, boundary)| *boundary == Boundary::Load), "{found:?}");

@@ -263,6 +263,7 @@ fn run_here(plan: &Plan) -> Report {
     db.reads_near = plan.spares == 0;
     db.parallel_commit = plan.parallel_commit;
     let sizing = Sizing { max_bytes: 2 << 10, look_every: Duration::from_millis(50), ..Sizing::default() };
+    let sizing = if plan.apart { Sizing { crew_bytes: 8 << 10, ..sizing } } else { sizing };
     db.sizing = plan.resizes.then_some(sizing);
     let world = Arc::new(World::new(plan.seed, plan.nodes, plan.spares, store, db, plan.timeline));
     let run = Run {
@@ -698,8 +699,20 @@ impl Run<'_> {
                     let at = ranges.firsts().get(range as usize % ranges.firsts().len().max(1));
                     let at = at.cloned().unwrap_or_default();
                     world.outside.trace.note("nemesis", || format!("merge at {}", at.escape_ascii()));
-                    // It fails where a replica is behind, and between crews.
+                    // It fails where a replica is behind.
                     runtime.spawn("merge", Box::pin(async move { drop(layers.db.merge(&at).await) }));
+                }
+            }
+            Misfortune::EndCrew(crew) => {
+                if let Some(layers) = world.layers(node) {
+                    let ranges = layers.store.ranges();
+                    let captains: Vec<_> = ranges.iter().skip(1).filter(|range| range.is_captain()).collect();
+                    if let Some(captain) = captains.get(crew as usize % captains.len().max(1)) {
+                        let at = captain.start.clone();
+                        world.outside.trace.note("nemesis", || format!("end crew at {}", at.escape_ascii()));
+                        // It fails where a leaseholder is not reached.
+                        runtime.spawn("merge", Box::pin(async move { drop(layers.db.merge(&at).await) }));
+                    }
                 }
             }
             Misfortune::SplitAt { place, apart } => {

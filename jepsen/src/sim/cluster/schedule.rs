@@ -64,6 +64,8 @@ pub enum Misfortune {
     SplitApart(u64),
     /// One of the ranges that the node has is merged with the one before.
     Merge(u64),
+    /// The same of a captain: its crew ends.
+    EndCrew(u64),
     /// The node is told in SQL to split at one of the workloads' places ([`crate::workload::places`]).
     SplitAt {
         /// Which of them.
@@ -166,6 +168,9 @@ pub fn draw_crews(seed: u64, nodes: usize, ms: u64, places: usize) -> Vec<Event>
         };
         events.push(event(at_ms, what));
         at_ms += rng.between(20, 400);
+    }
+    for _ in 0..ms / 1_500 {
+        events.push(event(rng.between(500, ms), Misfortune::EndCrew(rng.below(64))));
     }
     events
 }

@@ -318,7 +318,7 @@ impl World {
     pub fn serving_for(&self, captain: RangeId) -> Vec<(usize, u64)> {
         let serves = |node: usize| {
             let store = self.store(node)?;
-            let lease = store.lease(captain)?;
+            let lease = store.crew_lease(captain)?;
             store.serves(captain, lease, store.hlc().reading()).then_some((node, lease.sequence))
         };
         (0..self.machines.len()).filter_map(serves).collect()

@@ -1,0 +1,222 @@
+//! When a crew becomes two by itself, and when one ends.
+//!
+//! Both end leases ([`crate::apart`]), and a commit over crews takes twice as long. So it is done seldom, and not in doubt:
+//!
+//! - **A busy crew** is cut where its commits halve, if hardly any has written, read or locked on both sides, and at least half come from other nodes:
+//!   else clients that sit with the leaseholder would lose more than anybody gains. Only while there are fewer crews than nodes.
+//! - **A large crew** is cut in the middle, where there are nodes to spread it over.
+//! - **A crew ends** that nobody has asked for, or whose table is gone, when nothing is left in it.
+//!
+//! It comes to rest: what is cut has something in it, and what ends has not.
+//!
+//! **Transactions.** One that has locks on keys that leave cannot go on, as it could behind a lease that moves. So no crew is cut while a transaction has
+//! had locks there for a tenth of a look: those that are hit are short. And none joins another one in which anybody has a lock.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use cairn_kv::encoding::prefix_end;
+use cairn_kv::engine::BEYOND_ALL_KEYS;
+use cairn_raft::command::RangeDescriptor;
+use cairn_raft::{Boundary, RangeId};
+
+use super::Sizing;
+use super::chart::Chart;
+use super::load::{Cut, Samples, Touched, halving};
+use crate::apart::MOST_CREWS;
+use crate::garbage::has_anything;
+use crate::gateway::held_locks::HeldLock;
+use crate::gateway::read_set::ReadSet;
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::commit::{KeyWrite, changed_leaseholder};
+use crate::leaseholder::last_write::PART_LEN;
+use crate::leaseholder::propose::no_timestamp;
+use crate::wire::{Regroup, Span};
+use crate::{CancelToken, TxnError};
+
+/// Looks in a row in which a crew is busy before it is cut.
+const SUSTAINED: u32 = 30;
+
+/// With so many crews none comes about by itself: the rest is for who asks.
+const MOST_UNASKED: usize = MOST_CREWS / 2;
+
+/// Up to so many nodes each has all ranges.
+const REPLICAS: usize = 3;
+
+/// How far some of a leaseholder's last commits reach, with all that they rest on.
+#[derive(Default)]
+pub(crate) struct Reaches {
+    samples: Samples,
+    /// Commits of other nodes' gateways.
+    from_afar: AtomicU64,
+}
+
+impl Reaches {
+    /// A transaction is about to commit, here alone.
+    #[inline]
+    pub(crate) fn note(&self, is_from_afar: bool, writes: &[KeyWrite], locks: &[HeldLock], reads: &ReadSet) {
+        if is_from_afar {
+            self.from_afar.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Some(number) = self.samples.count() {
+            self.keep(number, writes, locks, reads);
+        }
+    }
+
+    #[cold]
+    fn keep(&self, number: u64, writes: &[KeyWrite], locks: &[HeldLock], reads: &ReadSet) {
+        let written = writes.first().into_iter().chain(writes.last()).map(|write| &write.key[..]);
+        let locked = locks.iter().filter(|lock| !lock.is_of_object()).map(|lock| &lock.key[..]);
+        let points = (0..reads.point_count()).map(|index| reads.point(index)).chain(reads.present());
+        let spans = reads.spans().iter();
+        let bounds = spans
+            .flat_map(|(start, end)| [&start[..], if end.is_empty() { BEYOND_ALL_KEYS } else { &end[..] }]);
+        let keys = written.chain(locked).chain(points.map(|point| point.key)).chain(bounds);
+        if let Some((first, last)) = keys.map(|key| (key, key)).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1))) {
+            self.samples.keep(number, first, last);
+        }
+    }
+}
+
+/// What a tenure has seen of its crew's load.
+#[derive(Default)]
+pub(super) struct Parting {
+    /// Looks in a row in which it was busy, with commits of other nodes.
+    busy: u32,
+    /// Commits at the last look, and those of them that came from afar.
+    commits: (u64, u64),
+}
+
+impl Parting {
+    /// A look: since the last one there were so many commits a second.
+    pub(super) fn observe(&mut self, sizing: &Sizing, leaseholder: &Leaseholder, per_second: u64) {
+        let Reaches { samples, from_afar } = &leaseholder.reaches;
+        let now = (samples.commits(), from_afar.load(Ordering::Relaxed));
+        let before = std::mem::replace(&mut self.commits, now);
+        let is_busy = per_second >= sizing.busy && 2 * (now.1 - before.1) >= now.0 - before.0;
+        self.busy = if is_busy && sizing.parts_busy { self.busy.saturating_add(1) } else { 0 };
+    }
+
+    /// Does what is due, if now is the time; whether anything is.
+    pub(super) async fn act(
+        &mut self,
+        sizing: &Sizing,
+        leaseholder: &Leaseholder,
+        chart: &Chart,
+        lowest: &Bytes,
+    ) -> Result<bool, TxnError> {
+        let (store, db) = (&leaseholder.store, leaseholder.db.upgrade().ok_or_else(changed_leaseholder)?);
+        let others = db.first.link.contacts();
+        if others.iter().any(|node| store.is_silent(*node)) {
+            // One outage at a time.
+            return Ok(false);
+        }
+        if let Some(captain) = heir(leaseholder)? {
+            let gains = db.crew(captain).leaseholder();
+            if gains.is_none_or(|gains| gains.holders.is_empty() && gains.locks.list().is_empty()) {
+                leaseholder.regroup(&Regroup { span: Span::default(), captain }).await?;
+            }
+            return Ok(true);
+        }
+        let (crews, nodes) = (store.ranges().captains().len(), others.len() + 1);
+        let mut part = None;
+        if crews < MOST_UNASKED && nodes > REPLICAS {
+            part = large_part(&chart.sizes(), sizing.crew_bytes, lowest).map(|span| (span, Boundary::Size));
+        }
+        if part.is_none() && crews < MOST_UNASKED.min(nodes) && self.busy >= SUSTAINED {
+            self.busy = 0;
+            let (written, reached) = (leaseholder.samples.since(0), leaseholder.reaches.samples.since(0));
+            part = busy_part(&written, &reached, lowest).map(|span| (span, Boundary::Load));
+        }
+        let Some((span, boundary)) = part else { return Ok(false) };
+        if has_lasting_locks(leaseholder, sizing).await {
+            return Ok(true);
+        }
+        if !span.end.is_empty() && leaseholder.has_key(&span.end) {
+            store.split_for(&span.end, boundary).await.map_err(no_timestamp)?;
+        }
+        leaseholder.split_apart(&span.start, boundary).await?;
+        tracing::info!(range = leaseholder.captain, ?boundary, "a crew becomes two");
+        db.fill_crew(leaseholder.captain, &span, &CancelToken::default()).await.map(|()| true)
+    }
+}
+
+/// The captain of the crew before a leaseholder's, if that is of no use any more.
+fn heir(leaseholder: &Leaseholder) -> Result<Option<RangeId>, TxnError> {
+    let ranges = leaseholder.store.ranges();
+    let captain = leaseholder.store.descriptor(leaseholder.captain);
+    let Some(captain) = captain.filter(|captain| captain.boundary() != Boundary::Asked) else {
+        return Ok(None);
+    };
+    for (start, end) in ranges.of_crew(captain.range) {
+        if has_anything(leaseholder.engine(), &start, &end)? {
+            return Ok(None);
+        }
+    }
+    Ok(ranges.before(&captain.start).map(|before| before.captain()))
+}
+
+/// Whether some transaction has intents, or locks for longer than a moment.
+async fn has_lasting_locks(leaseholder: &Leaseholder, sizing: &Sizing) -> bool {
+    let owners = || leaseholder.locks.list().iter().map(|lock| lock.who.owner).collect::<BTreeSet<_>>();
+    let before = owners();
+    leaseholder.store.env().runtime.sleep(sizing.look_every / 10).await;
+    !before.is_disjoint(&owners()) || !leaseholder.holders.is_empty()
+}
+
+/// The later half of some ranges, ascending, that have more than `most` bytes. The last range of all stays: new tables begin there.
+fn large_part(sizes: &[(&RangeDescriptor, u64)], most: u64, lowest: &Bytes) -> Option<Span> {
+    let all: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
+    let (last, _) = sizes.last().filter(|_| all > most)?;
+    let end = if last.end.is_empty() { &last.start } else { &last.end };
+    let mut before = 0;
+    let (first, _) = sizes.iter().find(|(_, bytes)| {
+        let is_behind_middle = before > 0 && 2 * before + bytes >= all;
+        before += bytes;
+        is_behind_middle
+    })?;
+    let goes = sizes.iter().filter(|(range, _)| first.start <= range.start && range.start < end);
+    let is_worth = first.start >= lowest && goes.map(|(_, bytes)| bytes).sum::<u64>() * 4 >= all;
+    is_worth.then(|| Span { start: first.start.clone(), end: end.clone() })
+}
+
+/// The keys with the later half of the commits that have `written` so, up to the end of their last table or index, if few of those that have
+/// `reached` so would lie in both crews.
+fn busy_part(written: &[Touched], reached: &[Touched], lowest: &Bytes) -> Option<Span> {
+    let start = halving(written, &RangeDescriptor::default(), lowest)?;
+    let end = Bytes::from(prefix_end(written.iter().map(|commit| &commit.last).max()?.get(..PART_LEN)?));
+    // The bound of a scan may be just that.
+    let behind = Bytes::from([&end[..], &[0]].concat());
+    let is_good =
+        Cut::through(start.clone(), reached).is_good() && Cut::through(behind, reached).is_seldom_crossed();
+    (is_good && !end.is_empty()).then_some(Span { start, end })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Where a crew is cut whose ranges begin with a, b, c and so on.
+    fn cut(sizes: &[u64], is_last: bool) -> Option<(u8, u8)> {
+        let key = |at: usize| Bytes::from(vec![b'a' + at as u8]);
+        let range = |at: usize| {
+            let end = if is_last && at + 1 == sizes.len() { Bytes::new() } else { key(at + 1) };
+            RangeDescriptor { start: key(at), end, ..RangeDescriptor::default() }
+        };
+        let ranges: Vec<RangeDescriptor> = (0..sizes.len()).map(range).collect();
+        let sizes: Vec<_> = ranges.iter().zip(sizes.iter().copied()).collect();
+        large_part(&sizes, 100, &key(1)).map(|span| (span.start[0], span.end[0]))
+    }
+
+    #[test]
+    fn a_large_crew_is_halved_where_both_halves_have_something() {
+        assert_eq!(cut(&[25, 25, 25, 25], false), None);
+        assert_eq!(cut(&[30, 30, 30, 30], false), Some((b'c', b'e')));
+        assert_eq!(cut(&[20, 20, 20, 20, 20, 20], true), Some((b'd', b'f')));
+        assert_eq!(cut(&[200], false), None);
+        assert_eq!(cut(&[200, 0, 0], false), None);
+        assert_eq!(cut(&[0, 0, 200], false), None);
+        assert_eq!(cut(&[60, 60], true), None);
+    }
+}
