@@ -30,8 +30,9 @@ const QUIET_TICK: Duration = Duration::from_millis(500);
 /// For so long a store gathers what nobody waits for ([`crate::quorum`]), unless it leads.
 const GATHER: Duration = Duration::from_millis(2);
 
-/// A log sync that takes longer lets the store ask for support no more: who cannot write cannot lead.
-const HUNG_NANOS: u64 = 500_000_000;
+/// A log sync that takes longer lets the store ask for support no more: who cannot write cannot lead. With the support that it
+/// has by then that is less than a second.
+const HUNG_NANOS: u64 = 300_000_000;
 
 /// What a store knows of the others.
 pub(crate) struct Cluster {

@@ -30,6 +30,10 @@ const FORMAT: u32 = 1;
 /// what it may have promised.
 const KEPT_AHEAD: u32 = 4;
 
+/// A promise ends at most so many heartbeats later than the one that its store is known to have heard of. So one that has gone deaf
+/// is rid of its leases within a second, and one whose answers take two heartbeats keeps them.
+const UNHEARD: u32 = 3;
+
 /// How long a measurement of an offset counts.
 const OFFSET_COUNTS: Duration = Duration::from_secs(5);
 
@@ -338,7 +342,8 @@ impl Terms {
     }
 
     fn promise(&mut self, to: NodeId, ask: Support, heard_until: Timestamp, now: Now) -> Option<Support> {
-        let (mut until, mut kept, mut said) = (Timestamp(ask.until), Timestamp::ZERO, Timestamp(ask.until));
+        let mut given = Timestamp(ask.until);
+        let (mut until, mut kept, mut said) = (given, Timestamp::ZERO, given);
         let known = self.given.get(&to).copied();
         match known {
             Some(known) if ask.epoch < known.epoch => {
@@ -350,20 +355,22 @@ impl Terms {
                 return Some(Support { epoch: known.epoch, until: 0 });
             }
             Some(known) if ask.epoch == known.epoch => {
-                if heard_until <= now.hlc {
+                let unheard = (self.config.heartbeat * UNHEARD).as_micros() as u64;
+                let most = heard_until.add_micros(unheard);
+                if heard_until <= now.hlc || most <= known.said {
                     // Told again, not prolonged. What an earlier life said is not known: what it kept is more.
                     let until = known.said.0.min(ask.until);
                     return (until != 0).then_some(Support { epoch: known.epoch, until });
                 }
+                given = given.min(most);
                 // A promise does not get shorter.
-                until = until.max(known.until);
-                (kept, said) = (known.kept, said.max(known.said));
+                (until, kept, said) = (given.max(known.until), known.kept, given.max(known.said));
             }
             Some(known) if !known.until.is_zero() => return None,
             _ => {}
         }
         self.given.insert(to, Given { epoch: ask.epoch, until, kept, said, promised_nanos: now.nanos });
-        Some(ask)
+        Some(Support { until: given.0, ..ask })
     }
 
     fn take(&mut self, from: NodeId, incarnation: u64, give: Support) {
@@ -519,7 +526,7 @@ mod tests {
         for ms in (100..2_000).step_by(100) {
             b.withdraw(at(ms));
             b.receive(1, &a.ask(2, at(ms)), at(ms));
-            assert_eq!(b.supports(1).is_some(), ms <= 900, "at {ms}");
+            assert_eq!(b.supports(1).is_some(), ms <= 800, "at {ms}");
         }
     }
 
