@@ -13,6 +13,8 @@
 //! A descriptor is the context of a change of Raft's configuration, which is what stands in the entry.
 //! The empty payload is raft-rs's own, at the start of a term.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cairn_kv::effects::Effects;
 use cairn_kv::version::in_span;
@@ -44,9 +46,6 @@ pub const LOCAL_FORMAT: u32 = 1;
 
 /// Format of the descriptor of a range with bounds: a binary that takes each range for all of the keys must not open the store.
 pub const BOUNDED_FORMAT: u32 = 2;
-
-/// Format of the descriptor of a range that goes by another lease than the first one's.
-pub const CREW_FORMAT: u32 = 3;
 
 /// Format of the descriptor of a range that says why it begins where it does. A binary that left that out
 /// would judge merges otherwise than the other replicas.
@@ -415,6 +414,11 @@ impl RangeDescriptor {
         self.range != other.range
             && self.generation > other.generation
             && in_span(&other.start, &self.start, &self.end)
+    }
+
+    /// The stores that have replicas, and what these do there.
+    pub fn members(&self) -> BTreeMap<u64, ReplicaRole> {
+        self.replicas.iter().map(|replica| (replica.store, replica.role())).collect()
     }
 
     /// Whether two ranges have keys in common.

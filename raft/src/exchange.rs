@@ -1,5 +1,7 @@
 //! What the driver has to do with other stores: takes in their messages, lets time pass, sends its own.
 
+use std::collections::BTreeSet;
+
 use cairn_kv::seam::{Channel, NodeId};
 use cairn_kv::{Result, Timestamp};
 use prost::Message as _;
@@ -31,19 +33,19 @@ impl Core {
         inner.hlc.observe(now.hlc);
         for sent in frame.messages {
             let early = Early { from, incarnation: frame.incarnation, sent, came_nanos: now.nanos };
-            self.take_message((&terms, now), early)?;
+            self.take_message(inner, (&terms, now), early)?;
         }
         Ok(())
     }
 
-    fn take_message(&mut self, (terms, now): (&Terms, Now), early: Early) -> Result<()> {
+    fn take_message(&mut self, inner: &Inner, (terms, now): (&Terms, Now), early: Early) -> Result<()> {
         let Early { from, incarnation, sent, .. } = &early;
         let (from, range) = (*from, sent.range);
         if self.is_ending(range) {
             return Ok(());
         }
         if sent.asks != 0 || sent.removed != 0 {
-            self.receive_membership(from, sent);
+            self.receive_membership(inner, from, sent);
             return Ok(());
         }
         if sent.closed != 0 {
@@ -125,7 +127,7 @@ impl Core {
         for early in early {
             let (from, range) = (early.from, early.sent.range);
             if self.replicas.contains_key(&range) {
-                self.take_message((&terms, now), early)?;
+                self.take_message(inner, (&terms, now), early)?;
                 continue;
             }
             // A replica that has the range's keys has not applied the split yet that gives them away (R24). Then the message
@@ -155,7 +157,7 @@ impl Core {
     }
 
     /// A replica asks whether it is one, or is told that it is not.
-    fn receive_membership(&mut self, from: NodeId, sent: &RangeMessage) {
+    fn receive_membership(&mut self, inner: &Inner, from: NodeId, sent: &RangeMessage) {
         let range = sent.range;
         if sent.asks != 0
             && let Some(told) = self.tells_of_merge(range, sent.asks)
@@ -171,7 +173,7 @@ impl Core {
             return;
         }
         if sent.taken_in_by != 0 {
-            self.hears_of_merge(sent);
+            self.hears_of_merge(inner, sent);
         } else if !replica.leads() {
             self.removals.push(range);
         }
@@ -199,7 +201,12 @@ impl Core {
             let is_quiet = replica.tick(&terms, now, silence, turn, || inner.env.rng.next_u64())?;
             replica.settle_leadership(&terms);
             if replica.asks_for_membership(now) {
-                for store in replica.peers() {
+                // All whom it knows may have lost their replicas since.
+                let known = inner.known();
+                let newest = known.find(&replica.descriptor().start);
+                let mut stores: BTreeSet<NodeId> = replica.peers().collect();
+                stores.extend(newest.iter().flat_map(|newest| &newest.replicas).map(|other| other.store));
+                for store in stores.into_iter().filter(|store| *store != inner.identity.store) {
                     let asked = RangeMessage::ask(range, replica.id());
                     self.outgoing.entry(store).or_default().push(asked);
                 }

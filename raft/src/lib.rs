@@ -9,7 +9,7 @@
 //! Where a range has replicas on several stores, [`liveness`] is what they promise one another, `fortify` how a
 //! leader's lease follows from it, `cluster` the tasks that exchange messages, `exchange` what the driver makes of those,
 //! `membership` how replicas come and go, `snapshot` how they are filled, `closed` when one that does not lead can be read,
-//! `together` how it comes that one store leads all ranges.
+//! `together` how it comes that one store leads all ranges of a crew, `known` what a store knows of ranges that it does not have.
 //!
 //! Reading order: [`store`] (the interface), `driver` (the life of a commit), `replica` (stepping
 //! and applying one range), [`command`] (what stands in an entry), [`log`], [`segment`] and
@@ -27,6 +27,7 @@ pub mod entries;
 mod exchange;
 mod flush;
 mod fortify;
+mod known;
 mod lease_changes;
 pub mod liveness;
 pub mod log;

@@ -24,6 +24,7 @@ use crate::command::{Boundary, RangeDescriptor, ReplicaRole, decode_range_state,
 use crate::driver::{Core, Queue, Work};
 use crate::flush::FlushState;
 use crate::fortify::Fortification;
+use crate::known::Known;
 use crate::lease_changes::{LeaseChanges, Notice};
 use crate::liveness::{LivenessConfig, Now, Terms};
 use crate::membership::{self, Change};
@@ -318,9 +319,41 @@ impl Store {
         (is_captain && self.lease(captain) == Some(lease)).then_some(lease)
     }
 
-    /// The node whose store leads the range or is about to, as far as this one knows.
+    /// The node whose store leads the range or is about to, as far as this one knows: by its replica or, of a captain that has none here, by
+    /// what it has heard.
     pub fn leaseholder_hint(&self, range: RangeId) -> Option<NodeId> {
-        self.inner.leaders.read().get(&range).copied()
+        let leader = self.inner.leaders.read().get(&range).copied();
+        if leader.is_some() || self.descriptor(range).is_some() {
+            return leader;
+        }
+        self.inner.known.read().leases.get(&range).map(|(_, node)| *node)
+    }
+
+    /// The ranges of the whole cluster, as they are applied here or were heard of: they have all keys, and may be late. Keys of which nothing
+    /// is known are taken for the first range's, in generation zero.
+    pub fn known(&self) -> Arc<Ranges> {
+        self.inner.known()
+    }
+
+    /// Takes up descriptors that other stores know.
+    pub fn hear_of_ranges(&self, ranges: Vec<RangeDescriptor>) {
+        if !ranges.is_empty() && self.inner.known.write().hear(ranges.into_iter().map(Arc::new)) {
+            self.inner.lease_notice.give();
+        }
+    }
+
+    /// Takes up that `node` has had the lease of a captain with this sequence.
+    pub fn hear_of_lease(&self, captain: RangeId, sequence: u64, node: NodeId) {
+        {
+            let mut known = self.inner.known.write();
+            if known.leases.get(&captain).is_some_and(|(newest, _)| *newest >= sequence) {
+                return;
+            }
+            known.leases.insert(captain, (sequence, node));
+        }
+        if self.descriptor(captain).is_none() {
+            self.inner.lease_notice.give();
+        }
     }
 
     /// Whether the store of `node`, which has a replica of a range that this one has too, has not been heard of for as long
@@ -331,7 +364,7 @@ impl Store {
     }
 
     /// Tells from now on when [`Store::lease`] or [`Store::leaseholder_hint`] may have changed, or whose leases there are
-    /// ([`Ranges::captains`]).
+    /// ([`Ranges::captains`]), here or anywhere, or whether all keys are here.
     pub fn lease_changes(&self) -> LeaseChanges {
         LeaseChanges::of(&self.inner.lease_notice)
     }
@@ -593,7 +626,7 @@ impl Store {
         }
     }
 
-    /// Whether there is more than one range here.
+    /// Whether a range is here that does not have all keys.
     #[inline]
     pub fn is_split(&self) -> bool {
         self.inner.is_split()
@@ -640,8 +673,8 @@ impl Store {
     }
 
     /// Gives the range a replica on `store`, without a vote, where it has none. It is filled from then on. For its
-    /// leader, as all changes of replicas; what it cannot do now may be tried again. The other ranges are to have replicas
-    /// where the first one has.
+    /// leader, as all changes of replicas; what it cannot do now may be tried again. The other ranges of a crew are to have replicas
+    /// where its captain has.
     pub async fn add_learner(&self, range: RangeId, store: NodeId) -> Result<(), ProposeError> {
         // Before the entry that gives this store company: it has to have promised nothing by then.
         let met = self.inner.meet_others().await;
@@ -830,10 +863,13 @@ pub struct Ranges {
 }
 
 impl Ranges {
-    fn new<'a>(descriptors: impl Iterator<Item = &'a Arc<RangeDescriptor>>) -> Ranges {
+    pub(crate) fn new<'a>(descriptors: impl Iterator<Item = &'a Arc<RangeDescriptor>>) -> Ranges {
         let mut ranges: Vec<_> = descriptors.cloned().collect();
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
-        let firsts = ranges.iter().map(|range| range.start.clone()).collect();
+        let mut firsts: Vec<Bytes> = ranges.iter().map(|range| range.start.clone()).collect();
+        if let Some(first) = firsts.first_mut() {
+            *first = Bytes::new();
+        }
         let mut captains: Vec<RangeId> = ranges.iter().map(|range| range.captain()).collect();
         captains.sort_unstable();
         captains.dedup();
@@ -845,6 +881,11 @@ impl Ranges {
     pub fn find(&self, key: &[u8]) -> Option<&Arc<RangeDescriptor>> {
         let behind = self.firsts.partition_point(|first| first <= key);
         self.ranges.get(behind.checked_sub(1)?).filter(|range| in_span(key, &range.start, &range.end))
+    }
+
+    /// The one of this number, if it is here.
+    pub fn get(&self, range: RangeId) -> Option<&Arc<RangeDescriptor>> {
+        self.ranges.iter().find(|found| found.range == range)
     }
 
     /// The one that ends before the key `at`, if it is here.
@@ -867,8 +908,14 @@ impl Ranges {
     }
 
     /// Whether they have all keys that there are.
-    pub(crate) fn are_whole(&self) -> bool {
+    pub fn are_whole(&self) -> bool {
         self.over(&[], &[]).is_some()
+    }
+
+    /// Whether all crews but the first say since when they have their keys. Where some were made before they did, only who has all keys
+    /// knows that it lacks none of a crew's.
+    pub fn have_rolls(&self) -> bool {
+        self.ranges.iter().all(|range| range.captain() == FIRST_RANGE || range.since != 0)
     }
 
     /// What lies between them, and before and behind them.
@@ -884,7 +931,7 @@ impl Ranges {
         gaps
     }
 
-    /// Their first keys.
+    /// Their first keys, but the empty one for the first of them: so each key has a place.
     pub fn firsts(&self) -> &[Bytes] {
         &self.firsts
     }
@@ -954,6 +1001,7 @@ pub(crate) struct Inner {
     pub(crate) pasts: Pasts,
     descriptors: RwLock<BTreeMap<RangeId, Arc<RangeDescriptor>>>,
     ranges: RwLock<Arc<Ranges>>,
+    known: RwLock<Known>,
     is_split: AtomicBool,
     members_changed: tokio::sync::Notify,
     pub(crate) flush: FlushState,
@@ -992,6 +1040,7 @@ impl Inner {
             pasts: Pasts::default(),
             descriptors: RwLock::default(),
             ranges: RwLock::default(),
+            known: RwLock::default(),
             is_split: AtomicBool::new(false),
             members_changed: tokio::sync::Notify::new(),
             flush: FlushState::default(),
@@ -1061,6 +1110,11 @@ impl Inner {
         Arc::clone(&self.ranges.read())
     }
 
+    /// The ranges of the whole cluster, as far as they are known here.
+    pub(crate) fn known(&self) -> Arc<Ranges> {
+        Arc::clone(&self.known.read().ranges)
+    }
+
     fn fortification(&self, range: RangeId, lease: Lease) -> Option<Arc<Fortification>> {
         let leases = self.leases.read();
         leases
@@ -1079,6 +1133,9 @@ impl Inner {
         &self,
         changes: impl IntoIterator<Item = (RangeId, Option<Arc<RangeDescriptor>>)>,
     ) {
+        let changes: Vec<_> = changes.into_iter().collect();
+        let applied = changes.iter().filter_map(|(_, descriptor)| descriptor.clone());
+        let has_other_captains = self.known.write().hear(applied);
         let mut descriptors = self.descriptors.write();
         for (range, descriptor) in changes {
             match descriptor {
@@ -1086,14 +1143,18 @@ impl Inner {
                 None => descriptors.remove(&range),
             };
         }
-        self.is_split.store(descriptors.len() > 1, Ordering::SeqCst);
+        let has_bounds = |range: &Arc<RangeDescriptor>| !range.start.is_empty() || !range.end.is_empty();
+        self.is_split.store(descriptors.values().any(has_bounds), Ordering::SeqCst);
         let ranges = Arc::new(Ranges::new(descriptors.values()));
         let before = std::mem::replace(&mut *self.ranges.write(), Arc::clone(&ranges));
         let stores = descriptors.values().flat_map(|d| d.replicas.iter().map(|r| r.store));
         *self.cluster.peers.write() = stores.filter(|store| *store != self.identity.store).collect();
         drop(descriptors);
         self.members_changed.notify_waiters();
-        if before.captains != ranges.captains {
+        if has_other_captains
+            || before.captains != ranges.captains
+            || before.are_whole() != ranges.are_whole()
+        {
             self.lease_notice.give();
         }
     }

@@ -3,9 +3,12 @@
 //! Each range is a Raft group that elects for itself, but what a node knows in memory of locks and reads is one thing,
 //! whatever ranges the keys lie in. So **the lease of one range, the captain, stands for all of its crew**:
 //!
-//! - Its leader takes it only when it has the leases of all others in the crew, while it has replicas of all keys, and is
+//! - Its leader takes it only when it has the leases of all others in the crew, and is
 //!   supported in each at the lease's start. Then there is nothing committed in any of them that it has not applied, and nobody
 //!   else can have committed anything since.
+//! - It needs no replicas of other crews. That it lacks none of its own it knows by what it has heard of the other keys ([`crate::known`]): a
+//!   descriptor that gives one to another crew is true, or older than the key's coming to this one, and then the captain's roll tells
+//!   ([`crate::command::Roll`]).
 //! - Commands for any of them are proposed only by a store that has the captain's lease, and is supported in it. So nothing
 //!   changes anywhere in the crew from when that is lost until somebody has all leases. What was proposed before is void then by
 //!   the ranges' own leases (R7); in a range that the same store has led all the while it has been applied: that is waited for.
@@ -20,7 +23,7 @@
 //! - Whoever leads a range gives way to the captain's leader, as soon as that has all that is committed. If it cannot
 //!   reach that one for a while, anybody else will do, who may.
 //! - Whoever leads the captain, and has no vote in another one, lets somebody lead it who has votes in all.
-//! - Whoever leads the captain, and cannot take its lease for a while as it lacks replicas, of whatever crew, lets another one try.
+//! - Whoever leads the captain, and cannot take its lease for a while as it lacks replicas of the crew, lets another one try.
 //! - Who gives the captain away gives the others with it.
 //!
 //! **There is one crew, and the first range is its captain**, until somebody splits a range *apart*
@@ -56,6 +59,16 @@ fn is_there(terms: &Terms, store: NodeId, now: Now) -> bool {
     terms.got(store).is_some_and(|got| got.until > now.hlc)
 }
 
+/// Whether all keys that are known here as a crew's have a replica here, which is up to date.
+fn has_crew(inner: &Inner, captain: RangeId) -> bool {
+    let (known, here) = (inner.known(), inner.ranges());
+    let is_here = |range: &Arc<RangeDescriptor>| {
+        here.find(&range.start).is_some_and(|replica| replica.generation == range.generation)
+    };
+    known.iter().filter(|range| range.captain() == captain).all(is_here)
+        && (known.have_rolls() || here.are_whole())
+}
+
 /// What a store has of a crew.
 pub(crate) struct Crew {
     pub(crate) captain: RangeId,
@@ -63,7 +76,7 @@ pub(crate) struct Crew {
     members: BTreeSet<RangeId>,
     /// Those of them that are led here.
     pub(crate) led: BTreeSet<RangeId>,
-    /// Monotonic time from which on some were led here, and not the captain; or that one, and not all keys were here.
+    /// Monotonic time from which on some were led here, and not the captain; or that one, and not all of the crew were here.
     apart_since: Option<u64>,
 }
 
@@ -170,8 +183,8 @@ impl Core {
         let roll = self.replicas.get(&captain).and_then(|first| first.descriptor().roll.as_ref());
         let roll = roll.filter(|_| !inner.config.faults.ignore_roll);
         others.all(is_held)
-            && inner.ranges().are_whole()
-            && roll.is_none_or(|roll| roll.is_known_by(&inner.ranges()))
+            && has_crew(inner, captain)
+            && roll.is_none_or(|roll| roll.is_known_by(&inner.known()))
     }
 
     /// The replicas here of a crew.
@@ -216,7 +229,7 @@ impl Core {
         let leader = self.leader_of(captain);
         if leader == Some(inner.identity.store) {
             let has_lease = self.replicas.get(&captain).is_some_and(|first| first.lease().is_some());
-            if !has_lease && !inner.ranges().are_whole() {
+            if !has_lease && !has_crew(inner, captain) {
                 self.give_captain_to_any(inner, at, terms, now);
                 return false;
             }
@@ -255,7 +268,7 @@ impl Core {
         false
     }
 
-    /// Leading a captain without replicas of all keys: those of another crew may take long to come.
+    /// Leading a captain without replicas of all of its crew: they may take long to come.
     fn give_captain_to_any(&mut self, inner: &Inner, at: usize, terms: &Terms, now: Now) {
         let captain = self.crews[at].captain;
         if now.nanos < *self.crews[at].apart_since.get_or_insert(now.nanos) + ESTRANGED_NANOS {

@@ -33,16 +33,13 @@ use cairn_kv::effects::Applier;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::growth::Growth;
 use cairn_kv::hlc::Hlc;
-use cairn_kv::seam::NodeId;
 use cairn_kv::{Error, Result, Timestamp, local_keys};
 use prost::Message as _;
 use raft::StateRole;
 
 use super::{ApplyStats, Outcome, Replica, superseded};
 use crate::RangeId;
-use crate::command::{
-    Body, Boundary, Merge, Payload, RangeDescriptor, RangeState, ReplicaRole, encode_merge, is_merge,
-};
+use crate::command::{Body, Boundary, Merge, Payload, RangeDescriptor, RangeState, encode_merge, is_merge};
 use crate::driver::Core;
 use crate::entries::RangeLog;
 use crate::membership::is_joint;
@@ -243,11 +240,6 @@ impl Replica {
     }
 }
 
-/// The stores that have replicas, and what these do there.
-pub(super) fn members(descriptor: &RangeDescriptor) -> BTreeMap<NodeId, ReplicaRole> {
-    descriptor.replicas.iter().map(|replica| (replica.store, replica.role())).collect()
-}
-
 impl Core {
     /// Has the range `left` take in `right`, which is behind it. What was asked for goes only where that `is_asked`, too.
     pub(crate) fn merge(
@@ -296,7 +288,7 @@ impl Core {
             }
             first.may_merge(is_supported(inner, first, now))?;
             second.may_merge(is_supported(inner, second, now))?;
-            if members(before) != members(behind) {
+            if before.members() != behind.members() {
                 return Err(format!(
                     "ranges {left} and {right} do not have their replicas on the same nodes"
                 ));
@@ -409,10 +401,18 @@ impl Core {
         Some(RangeMessage { taken_in_by, taken_in_at, ..RangeMessage::removed(range, replica) })
     }
 
-    /// Hears that the range of a replica here is no more. It may only lag: then the one that takes it in still needs it.
-    pub(crate) fn hears_of_merge(&mut self, told: &RangeMessage) {
-        let into = self.replicas.get(&told.taken_in_by);
-        if into.is_some_and(|into| into.descriptor().generation >= told.taken_in_at) {
+    /// Hears that the range of a replica here is no more. It may only lag: then the one that takes it in still needs it, unless that has lost
+    /// its replica here since.
+    pub(crate) fn hears_of_merge(&mut self, inner: &Inner, told: &RangeMessage) {
+        let is_past = |into: &RangeDescriptor| into.generation >= told.taken_in_at;
+        let is_elsewhere = |into: &Arc<RangeDescriptor>| {
+            is_past(into) && !into.members().contains_key(&inner.identity.store)
+        };
+        let goes = match self.replicas.get(&told.taken_in_by) {
+            Some(into) => is_past(into.descriptor()),
+            None => inner.known().get(told.taken_in_by).is_some_and(is_elsewhere),
+        };
+        if goes {
             self.removals.push(told.range);
         }
     }

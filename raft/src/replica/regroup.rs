@@ -33,7 +33,6 @@ use cairn_kv::{Error, Timestamp};
 use raft::eraftpb::Entry;
 
 use super::Replica;
-use super::merge::members;
 use crate::RangeId;
 use crate::command::{Boundary, Mark, RangeDescriptor, Roll, RollSpan, encode_mark};
 use crate::driver::Core;
@@ -154,7 +153,7 @@ impl Core {
             if goes.descriptor.start < gains.descriptor.start {
                 return Err(refusal("it begins behind them"));
             }
-            if members(&goes.descriptor) != members(&gains.descriptor) {
+            if goes.descriptor.members() != gains.descriptor.members() {
                 return Err(refusal("they do not have their replicas on the same nodes"));
             }
         }

@@ -44,8 +44,8 @@ use raft::eraftpb::Entry;
 use super::{Outcome, Pending, Replica};
 use crate::RangeId;
 use crate::command::{
-    BOUNDARY_FORMAT, BOUNDED_FORMAT, Boundary, CREW_FORMAT, LeaseGrant, RangeDescriptor, RangeState, Split,
-    encode_split,
+    BOUNDARY_FORMAT, BOUNDED_FORMAT, Boundary, LeaseGrant, REGROUP_FORMAT, RangeDescriptor, RangeState,
+    Split, encode_split,
 };
 use crate::driver::Core;
 use crate::entries::{FIRST_TERM, RangeLog};
@@ -121,8 +121,8 @@ impl Replica {
             roll: None,
             ..before.clone()
         };
-        if served.is_some() {
-            (right.format, right.crew) = (format.max(CREW_FORMAT), range);
+        if let Some(served) = served {
+            (right.format, right.crew, right.since) = (REGROUP_FORMAT, range, served.0);
         }
         if boundary != Boundary::Asked {
             right.format = right.format.max(BOUNDARY_FORMAT);
