@@ -1,7 +1,7 @@
 //! Making crews, ending them, and moving their leases ([`crate::crews`]).
 //!
-//! All of this ends the tenure of the leaseholder that is asked, so its answer says little. What counts is what this node's own
-//! replicas show: it is asked again until they show what was asked for, and that is served.
+//! All of this ends the tenure of the leaseholder that is asked, so its answer says little. What counts is what this node
+//! knows of ranges: it is asked again until that is what was asked for, and that is served.
 //!
 //! # A crew that gains keys
 //!
@@ -43,10 +43,9 @@ impl Db {
     /// Gives the keys from `at` on a lease of their own, which any node can have: up to `end`, or to where a range begins before that
     /// which somebody has asked for. What lies behind stays in its crew.
     pub async fn lead_apart(&self, at: &Bytes, end: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
-        let ranges = self.store().ranges();
-        let found = ranges.find(at).cloned();
-        let found =
-            found.ok_or_else(|| TxnError::Unavailable("this node has no replica of the range".into()))?;
+        self.survey().await;
+        let ranges = self.store().known();
+        let found = ranges.find(at).cloned().expect("they have all keys");
         if found.start == *at && found.is_captain() {
             // It may have come about by itself.
             return self.patiently(cancel, || self.split(at)).await;
@@ -57,7 +56,7 @@ impl Db {
         }
         // It has to be known here, where it is looked how far the new crew reaches.
         let has_end = || {
-            let ranges = self.store().ranges();
+            let ranges = self.store().known();
             ranges.find(end).is_some_and(|range| range.start == *end && range.boundary() == Boundary::Asked)
         };
         let close = || async {
@@ -66,7 +65,7 @@ impl Db {
         };
         self.patiently(cancel, close).await?;
         let from = found.captain();
-        let ranges = self.store().ranges();
+        let ranges = self.store().known();
         let mut behind = ranges.iter().filter(|range| range.start > *at);
         let next = behind.find(|range| range.captain() != from || range.boundary() == Boundary::Asked);
         let span = Span { start: at.clone(), end: next.map_or(end, |next| &next.start).clone() };
@@ -82,7 +81,7 @@ impl Db {
 
     /// The captain that begins with a key.
     fn captain_at(&self, at: &Bytes) -> Option<RangeId> {
-        let ranges = self.store().ranges();
+        let ranges = self.store().known();
         ranges.find(at).filter(|range| range.start == *at && range.is_captain()).map(|range| range.range)
     }
 
@@ -100,7 +99,7 @@ impl Db {
             };
             self.is_served(captain).await?;
             self.regroup(from, Regroup { span: span.clone(), captain }).await?;
-            if self.store().ranges().has_ended(from) { Ok(()) } else { self.is_served(from).await }
+            if self.store().known().has_ended(from) { Ok(()) } else { self.is_served(from).await }
         };
         self.patiently(cancel, fill).await
     }
@@ -108,7 +107,7 @@ impl Db {
     /// Has the crews on both sides of the key `at` be one: that whose captain begins first.
     pub(crate) async fn join_crews_at(&self, at: &Bytes) -> Result<(), TxnError> {
         let two = || {
-            let ranges = self.store().ranges();
+            let ranges = self.store().known();
             let sides = [ranges.before(at).filter(|_| !at.is_empty())?.captain(), ranges.find(at)?.captain()];
             let mut captains = ranges.iter().map(|range| range.range).filter(|range| sides.contains(range));
             (sides[0] != sides[1]).then(|| captains.next().zip(captains.next()))
@@ -130,7 +129,7 @@ impl Db {
     async fn regroup(&self, from: RangeId, regroup: Regroup) -> Result<(), TxnError> {
         let (Span { start, end }, captain) = (regroup.span.clone(), regroup.captain);
         let is_done = || {
-            let ranges = self.store().ranges();
+            let ranges = self.store().known();
             !ranges.iter().any(|range| range.captain() == from && in_span(&range.start, &start, &end))
         };
         if is_done() {
@@ -188,9 +187,16 @@ impl Db {
         self.patiently(cancel, relocate).await
     }
 
+    /// The captain of the crew that one which this node leads is to become a part of, as soon as it has its replicas on the same nodes.
+    pub fn joins(&self, captain: RangeId) -> Option<RangeId> {
+        let (joins, asked) = (*self.named_crew(captain)?.leaseholder()?.joins.lock())?;
+        let is_wanted = self.store().env().clock.monotonic_nanos() < asked + PATIENCE.as_nanos() as u64;
+        (is_wanted && self.store().known().captains().contains(&joins)).then_some(joins)
+    }
+
     /// Fails unless somebody serves a captain's crew.
     async fn is_served(&self, captain: RangeId) -> Result<(), TxnError> {
-        self.crew(captain).draw(self.node, None, &CancelToken::default()).await.map(|_| ())
+        self.crew(captain).draw(self.node, Vec::new(), None, &CancelToken::default()).await.map(|_| ())
     }
 
     /// Makes attempts until one does not fail for a reason that may pass.
@@ -209,6 +215,7 @@ impl Db {
                 outcome => return outcome,
             }
             unless_canceled(cancel, env.runtime.sleep(TRY_AGAIN)).await?;
+            self.survey().await;
         }
     }
 }
@@ -223,6 +230,14 @@ impl Leaseholder {
         let mut going: Vec<RangeId> = own.map(|range| range.range).collect();
         if going.is_empty() {
             return Ok(());
+        }
+        let known = self.store.known();
+        let members = |captain: RangeId| known.get(captain).map(|range| range.members());
+        if members(self.captain) != members(*captain) {
+            if *span == Span::default() {
+                *self.joins.lock() = Some((*captain, self.store.env().clock.monotonic_nanos()));
+            }
+            return Err(TxnError::Unavailable("the two crews are not on the same nodes yet".into()));
         }
         let node = self.store.leaseholder_hint(*captain).ok_or_else(changed_leaseholder)?;
         if node != self.store.identity().store {

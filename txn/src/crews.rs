@@ -5,7 +5,7 @@
 //! captain is the first range, until ranges are split apart; then a transaction may have to do with several leaseholders
 //! ([`crate::gateway::sides`]). What belongs to no range is the first crew's, save locks on objects of the catalog ([`crate::gateway::catalog`]).
 //!
-//! Every node has replicas of all ranges, so its own descriptors say which crew has a key. They may be late: then the leaseholder that is
+//! A node knows which crew has a key by its own replicas, and by what others tell it ([`crate::survey`]). That may be late: then the leaseholder that is
 //! asked refuses, as it knows its keys for certain ([`crate::leaseholder::keys`]), and the transaction runs again.
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::{TxnIdentity, changed_leaseholder};
 use crate::leaseholder::watched::Watch;
 use crate::wire::convert::malformed;
-use crate::wire::{Body, Draw, NodeId, Outcome};
+use crate::wire::{Body, NodeId, Outcome, Span, Spans};
 use crate::{CancelToken, Db, Scan, TxnError};
 
 /// Between two questions for a commit whose keys change hands.
@@ -88,23 +88,26 @@ impl Crew {
         leaseholder.end();
     }
 
-    /// A timestamp of the leaseholder's clock, above all that was acknowledged there before. `expected`: it is of use only if the
-    /// watch is this, with nothing in flight.
+    /// A timestamp of the leaseholder's clock, above all that was acknowledged there before. It is of use only if that has all keys of
+    /// `spans`, and the watch is `expected`, with nothing in flight.
     pub(crate) async fn draw(
         &self,
         node: NodeId,
+        spans: Vec<(Bytes, Bytes)>,
         expected: Option<Watch>,
         cancel: &CancelToken,
     ) -> Result<Timestamp, TxnError> {
         match self.target() {
             Target::Local(leaseholder) => {
+                spans.iter().try_for_each(|(start, end)| leaseholder.check_span(start, end))?;
                 let drawn = leaseholder.draw().await?;
                 leaseholder.confirm_read(drawn, cancel).await?;
                 leaseholder.expect(node, expected)?;
                 Ok(drawn)
             }
             Target::Remote(link) => {
-                match link.look(None, Body::Draw(Draw {}), expected, cancel).await?.outcome {
+                let spans = spans.into_iter().map(|(start, end)| Span { start, end }).collect();
+                match link.look(None, Body::DrawOver(Spans { spans }), expected, cancel).await?.outcome {
                     Outcome::Drawn(drawn) => Ok(Timestamp(drawn)),
                     _ => Err(malformed()),
                 }
@@ -141,12 +144,12 @@ impl Db {
         if !objects.is_empty() && key >= &objects[..] {
             return FIRST_RANGE;
         }
-        self.store().ranges().find(key).map_or(FIRST_RANGE, |range| range.captain())
+        self.store().known().find(key).map_or(FIRST_RANGE, |range| range.captain())
     }
 
     /// The part of a scan with which it begins that is of one crew, and its captain.
     pub(crate) fn first_part(&self, scan: &Scan) -> (RangeId, Scan) {
-        let Some(mut parts) = parts_of(&self.store().ranges(), &scan.start, &scan.end) else {
+        let Some(mut parts) = parts_of(&self.store().known(), &scan.start, &scan.end) else {
             return (FIRST_RANGE, scan.clone());
         };
         let (captain, start, end) =
@@ -170,7 +173,7 @@ impl Db {
 
     /// The crew of a captain that somebody else names; `None`: it is not known here.
     pub(crate) fn named_crew(&self, captain: RangeId) -> Option<Arc<Crew>> {
-        let is_captain = || self.store().descriptor(captain).is_some_and(|range| range.is_captain());
+        let is_captain = || self.store().known().captains().contains(&captain);
         (captain == FIRST_RANGE || is_captain()).then(|| self.crew(captain))
     }
 
@@ -198,7 +201,7 @@ impl Db {
 
     /// All crews, the first one first.
     pub(crate) fn crews(&self) -> Vec<Arc<Crew>> {
-        let ranges = self.store().ranges();
+        let ranges = self.store().known();
         for captain in ranges.captains() {
             self.crew(*captain);
         }

@@ -25,6 +25,7 @@ use crate::leaseholder::propose::no_timestamp;
 use crate::leaseholder::resume::ToldSession;
 use crate::leaseholder::watched::Watch;
 use crate::leaseholder::{Leaseholder, tenure};
+use crate::survey::Sizes;
 use crate::wire::calls::Calls;
 use crate::wire::convert::malformed;
 use crate::wire::{
@@ -186,6 +187,7 @@ pub struct Db {
     pub(crate) is_apart: AtomicBool,
     /// What is known of their watches.
     pub(crate) covered: Mutex<Covered>,
+    pub(crate) sizes: Mutex<Sizes>,
     resumed: AtomicU64,
     pub(crate) turns: Arc<Turns>,
     /// Answers questions of other nodes.
@@ -255,6 +257,7 @@ impl Db {
             others: RwLock::default(),
             is_apart: AtomicBool::new(false),
             covered: Mutex::default(),
+            sizes: Mutex::default(),
             resumed: AtomicU64::new(0),
             turns: Arc::default(),
             answers: OnceLock::new(),
@@ -288,7 +291,7 @@ impl Db {
         for node in others {
             let (link, sender, question) = (Arc::clone(link), sender.clone(), question.clone());
             let ask = async move {
-                if let Some(answer) = link.question(node, question).await {
+                if let Some(Outcome::Answered(answer)) = link.ask_node(node, Body::Question(question)).await {
                     // Nobody may wait any more.
                     let _ = sender.send(answer);
                 }
@@ -330,9 +333,22 @@ impl Db {
     /// drives it to its end, whether or not somebody still waits for the answer.
     pub async fn serve(&self, request: Bytes) -> Bytes {
         let request = Request::decode(request).ok();
-        if let Some(Request { body: Some(Body::Question(question)), .. }) = &request {
-            let outcome = self.answers.get().map(|answers| Outcome::Answered(answers(question.clone())));
-            return Answer { version: WIRE_VERSION, outcome, ..Answer::default() }.encode_to_vec().into();
+        let answer =
+            |outcome| Answer { version: WIRE_VERSION, outcome, ..Answer::default() }.encode_to_vec().into();
+        match &request {
+            Some(Request { body: Some(Body::Question(question)), .. }) => {
+                return answer(
+                    self.answers.get().map(|answers| Outcome::Answered(answers(question.clone()))),
+                );
+            }
+            Some(Request { gateway, body: Some(Body::Survey(digest)), .. }) => {
+                return answer(Some(Outcome::Surveyed(self.surveyed(gateway.node, *digest))));
+            }
+            Some(Request { range, gateway, body: Some(Body::Tell(tell)), .. }) => {
+                self.store.hear_of_ranges(tell.ranges.clone());
+                self.store.hear_of_lease(*range, tell.lease, gateway.node);
+            }
+            _ => {}
         }
         let named = request.as_ref().map_or(FIRST_RANGE, |request| request.range);
         let Some(crew) = self.named_crew(named) else {
@@ -515,7 +531,7 @@ impl Db {
         let mut by_crew: BTreeMap<RangeId, Vec<(Bytes, Bytes)>> = BTreeMap::new();
         for (start, end) in spans {
             let unknown = || TxnError::Unavailable("not all ranges are known here".into());
-            for (captain, start, end) in parts_of(&self.store.ranges(), start, end).ok_or_else(unknown)? {
+            for (captain, start, end) in parts_of(&self.store.known(), start, end).ok_or_else(unknown)? {
                 by_crew.entry(captain).or_default().push((start, end));
             }
         }

@@ -130,7 +130,7 @@ pub async fn collect(
 ) -> Result<(), TxnError> {
     let store = &leaseholder.store;
     let now = store.now().await.map_err(no_timestamp)?;
-    let is_apart = store.ranges().captains().len() > 1;
+    let is_apart = !leaseholder.has_span(b"", b"");
     let upto = if is_apart { now.sub_micros(UNANNOUNCED.as_micros() as u64) } else { now };
     // Commit markers keep their lag: resends do not know of VACUUM.
     let wanted = Thresholds { gc: upto, tombstone: now, marker: Timestamp::ZERO };

@@ -19,6 +19,7 @@ pub mod leaseholder;
 mod merge;
 mod sizing;
 pub mod strength;
+mod survey;
 pub mod txn;
 pub mod wire;
 

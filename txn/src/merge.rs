@@ -20,6 +20,7 @@ const TRY_AGAIN: Duration = Duration::from_millis(5);
 impl Db {
     /// Has no range begin with the key `at`: one that does becomes a part of the one before. If these are of two crews, those become one.
     pub async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
+        self.survey().await;
         self.join_crews_at(at).await?;
         match &self.crew(self.captain_of(at)).target() {
             Target::Local(leaseholder) => leaseholder.merge(at).await,

@@ -13,6 +13,8 @@ mod cluster;
 mod crews;
 #[path = "support/history.rs"]
 mod history;
+#[path = "cluster/places.rs"]
+mod places;
 #[path = "cluster/regroup.rs"]
 mod regroup;
 #[path = "cluster/scenes.rs"]

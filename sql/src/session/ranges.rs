@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::seam::NodeId;
 use cairn_raft::command::ReplicaRole;
+use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Boundary, RangeId};
 use cairn_txn::Db;
 
@@ -136,6 +137,7 @@ impl Session {
         const TAG: &str = "ALTER RANGE";
         self.check_alone(TAG)?;
         self.node.catch_up(&self.cancel).await?;
+        Box::pin(self.node.db().survey()).await;
         let (captain, to) = self.check_relocation(relocate)?;
         self.node.db().relocate(captain, to, &self.cancel).await?;
         Ok(TAG.into())
@@ -147,11 +149,12 @@ impl Session {
         RelocateLease { range, node }: RelocateLease,
     ) -> Result<(RangeId, NodeId)> {
         let (view, db) = (Arc::clone(&self.derived().view), Arc::clone(self.node.db()));
-        let found = u64::try_from(range).ok().and_then(|range| db.store().descriptor(range));
+        let known = db.store().known();
+        let found = u64::try_from(range).ok().and_then(|range| known.get(range));
         let found = found.ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_OBJECT, format!("range {range} does not exist"))
         })?;
-        let spans = db.store().ranges().of_crew(found.captain());
+        let spans = known.of_crew(found.captain());
         let has_all = |index| {
             let (first, behind) = (key::index_prefix(index), key::index_end(index));
             spans
@@ -202,9 +205,10 @@ impl Session {
         let id = table.indexes[position].id;
         let (first, behind) = (key::index_prefix(id), key::index_end(id));
         let store = self.node.db().store();
-        let (ranges, objects) = (store.ranges(), Objects::read(&**store.engine())?);
-        if ranges.iter().next().is_none() {
-            return Err(SqlError::unsupported("SHOW RANGES on a node that has no replica of them"));
+        let (ranges, objects) = (store.known(), Objects::read(&**store.engine())?);
+        // The names of keys are read there.
+        if store.descriptor(FIRST_RANGE).is_none() {
+            return Err(SqlError::unsupported("SHOW RANGES on a node that has no replica of the catalog"));
         }
         let columns = columns();
         if describe {
@@ -224,7 +228,7 @@ impl Session {
             let holder = store.leaseholder_hint(range.captain());
             // Of what was asked for, as are the bounds.
             let end = if range.end.is_empty() { &behind[..] } else { (&range.end[..]).min(&behind[..]) };
-            let bytes = size::of_span(&**store.engine(), (&range.start[..]).max(&first[..]), end);
+            let bytes = size::of_span(self.node.db(), (&range.start[..]).max(&first[..]), end);
             let bytes = bytes.map_err(cairn_txn::TxnError::from)?;
             let stores: Vec<String> =
                 range.replicas.iter().map(|replica| replica.store.to_string()).collect();

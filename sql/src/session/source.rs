@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use cairn_kv::engine::Engine;
-use cairn_txn::LockEntry;
+use cairn_txn::{Db, LockEntry};
 use parking_lot::Mutex;
 
 use super::figures::{Figure, Taken};
@@ -317,8 +316,8 @@ impl CatalogSource for Source {
 }
 
 impl Source {
-    fn size(&self, of: fn(&dyn Engine, Oid) -> cairn_kv::Result<u64>, index: Oid) -> Option<u64> {
-        let bytes = of(&**self.by(Basis::Moment).node.db().store().engine(), index);
+    fn size(&self, of: fn(&Db, Oid) -> cairn_kv::Result<u64>, index: Oid) -> Option<u64> {
+        let bytes = of(self.by(Basis::Moment).node.db(), index);
         bytes
             .inspect_err(|error| tracing::warn!(index, %error, "the size of an index could not be read"))
             .ok()

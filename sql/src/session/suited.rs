@@ -94,9 +94,9 @@ impl Session {
         if now < looked.load(Ordering::Relaxed) + LOOK_NANOS {
             return true;
         }
-        let engine = self.node.db().store().engine();
+        let db = self.node.db();
         // Where it cannot be read, the statement will say so.
-        let size = |index| crate::storage::size::in_files(&**engine, index).unwrap_or(0);
+        let size = |index| crate::storage::size::in_files(db, index).unwrap_or(0);
         executable.tables.iter().for_each(|table| measure_table(table, &size));
         let is_right =
             !executable.tables.iter().zip(rows).any(|(table, then)| has_outgrown(table_rows(table), *then));

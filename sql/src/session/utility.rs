@@ -161,6 +161,7 @@ impl Session {
                 "SHOW".into()
             }
             Utility::ShowRanges(of) => {
+                Box::pin(self.node.db().survey()).await;
                 self.show_ranges(of, sink, simple, &work.formats)?;
                 "SHOW".into()
             }

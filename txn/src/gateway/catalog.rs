@@ -140,7 +140,7 @@ impl Db {
         if !self.is_apart() {
             return Ok(vec![(FIRST_RANGE, Bytes::new(), Bytes::new())]);
         }
-        parts_of(&self.store().ranges(), &Bytes::new(), &Bytes::new()).ok_or_else(changed_leaseholder)
+        parts_of(&self.store().known(), &Bytes::new(), &Bytes::new()).ok_or_else(changed_leaseholder)
     }
 }
 

@@ -77,7 +77,7 @@ pub struct RemoteLeaseholder {
 /// How a gateway finds the leaseholder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hints {
-    /// This node's replica of the range knows who leads it.
+    /// This node's store knows who leads the range, by its replica or by what it has heard.
     OfStore,
     /// Presumably it is this one; another one that is asked tells more.
     Only(NodeId),
@@ -205,20 +205,20 @@ impl RemoteLeaseholder {
         if node == self.node {
             return Some(self.tell(node, lease, false));
         }
-        let mut request = request_of(None, Body::Tell(Tell { lease }));
+        let (here, is_apart) = (self.store.ranges(), self.store.known().captains().len() > 1);
+        let crew = here.iter().filter(|range| is_apart && range.captain() == self.captain);
+        let ranges = crew.map(|range| (**range).clone()).collect();
+        let mut request = request_of(None, Body::Tell(Tell { lease, ranges }));
         let encoded = self.encode(&mut request, self.gateway());
         self.remote.call(node, encoded).await.ok()
     }
 
-    /// Asks another node something that the layer above understands. `None`: it does not answer.
-    pub async fn question(&self, node: NodeId, question: Bytes) -> Option<Bytes> {
-        let request = request_of(None, Body::Question(question));
+    /// Asks another node something, whatever it leads. `None`: it does not answer.
+    pub async fn ask_node(&self, node: NodeId, body: Body) -> Option<Outcome> {
+        let request = request_of(None, body);
         let request = Request { version: WIRE_VERSION, gateway: self.gateway(), ..request };
         let answer = self.remote.call(node, request.encode_to_vec().into()).await.ok()?;
-        match Answer::decode(answer).ok()?.outcome {
-            Some(Outcome::Answered(answer)) => Some(answer),
-            _ => None,
-        }
+        Answer::decode(answer).ok()?.outcome
     }
 
     /// What sessions there are, for the leaseholder of a new lease, on `node`.
@@ -269,7 +269,7 @@ impl RemoteLeaseholder {
         }
     }
 
-    /// Who leads the range, as far as this node's replica knows.
+    /// Who leads the range, as far as this node's store knows.
     fn hint(&self) -> Option<NodeId> {
         match self.hints {
             Hints::OfStore => self.store.leaseholder_hint(self.captain),
@@ -279,16 +279,29 @@ impl RemoteLeaseholder {
 
     /// `node` did not answer, or does not have the lease; it says that `told` does.
     fn turn_from(&self, node: NodeId, told: Option<NodeId>) {
-        let next = told.or_else(|| self.hint().filter(|hint| *hint != node)).or_else(|| {
-            let contacts = self.contacts.lock();
-            let at = contacts.iter().position(|contact| *contact == node).map_or(0, |at| at + 1);
-            contacts.get(at % contacts.len().max(1)).copied()
+        let after = |nodes: &[NodeId]| {
+            let at = nodes.iter().position(|other| *other == node).map_or(0, |at| at + 1);
+            nodes.get(at % nodes.len().max(1)).copied()
+        };
+        let next = told.or_else(|| match self.store.descriptor(self.captain) {
+            Some(_) => self.hint(),
+            // What was heard may be old: those who have replicas know better.
+            None => after(&self.others_with_replicas()),
         });
+        let next =
+            next.filter(|next| told.is_some() || *next != node).or_else(|| after(&self.contacts.lock()));
         if let Some(next) = next {
             // Unless another request has found out more.
             let order = Ordering::SeqCst;
             let _ = self.leaseholder.compare_exchange(node, next, order, order);
         }
+    }
+
+    /// The nodes that have replicas of the range and are not silent, as far as is known.
+    fn others_with_replicas(&self) -> Vec<NodeId> {
+        let known = self.store.known();
+        let stores = known.get(self.captain).into_iter().flat_map(|range| &range.replicas).map(|of| of.store);
+        stores.filter(|node| *node != self.node && !self.store.is_silent(*node)).collect()
     }
 
     /// This gateway.
@@ -396,7 +409,7 @@ impl RemoteLeaseholder {
             }
             let sent_nanos = env.clock.monotonic_nanos();
             let reason = match self.ask(node, encoded, &mut changes).await {
-                Ok(answer) => match self.take(&answer) {
+                Ok(answer) => match self.take(node, &answer) {
                     Ok(Reply { outcome: Outcome::NotLeaseholder(not), .. }) => {
                         self.turn_from(node, not.leaseholder);
                         let reason = format!("node {node} does not hold the lease");
@@ -429,7 +442,10 @@ impl RemoteLeaseholder {
                         }
                     }
                     Ok(Reply { outcome: Outcome::NoSession(_), .. }) => return Err(Failed::NoSession),
-                    Ok(Reply { outcome: Outcome::Elsewhere(_), .. }) => return Err(Failed::Elsewhere),
+                    Ok(Reply { outcome: Outcome::Elsewhere(known), .. }) => {
+                        self.store.hear_of_ranges(known.ranges);
+                        return Err(Failed::Elsewhere);
+                    }
                     Ok(Reply { outcome: Outcome::Failed(failure), .. }) => {
                         return Err(Failed::With(failure.into()));
                     }
@@ -449,7 +465,7 @@ impl RemoteLeaseholder {
                     reason
                 }
             };
-            if self.captain != FIRST_RANGE && self.store.ranges().has_ended(self.captain) {
+            if self.captain != FIRST_RANGE && self.store.known().has_ended(self.captain) {
                 return Err(Failed::Elsewhere);
             }
             let now = env.clock.monotonic_nanos();
@@ -514,7 +530,7 @@ impl RemoteLeaseholder {
         request.encode_to_vec().into()
     }
 
-    fn take(&self, answer: &Bytes) -> Result<Reply, TxnError> {
+    fn take(&self, node: NodeId, answer: &Bytes) -> Result<Reply, TxnError> {
         let answer = Answer::decode(answer.clone()).map_err(|_| malformed())?;
         if answer.version != WIRE_VERSION {
             return Err(malformed());
@@ -524,10 +540,15 @@ impl RemoteLeaseholder {
         }
         self.gc_threshold.fetch_max(answer.gc_threshold, Ordering::SeqCst);
         let watch = Watch { lease: answer.lease, count: answer.watch_count };
-        {
+        let before = {
             // Answers may overtake one another.
             let mut newest = self.watch.lock();
-            *newest = watch.max(*newest);
+            let before = *newest;
+            *newest = watch.max(before);
+            before
+        };
+        if watch.lease > before.lease {
+            self.store.hear_of_lease(self.captain, watch.lease, node);
         }
         Ok(Reply { lease: answer.lease, watch, outcome: answer.outcome.ok_or_else(malformed)? })
     }

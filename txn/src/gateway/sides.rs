@@ -15,6 +15,8 @@
 //! So transactions are serializable, and real time is kept between those that share a key or a gateway: between others nothing says
 //! who came first.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_raft::RangeId;
@@ -96,7 +98,7 @@ impl Txn {
     fn turn_to_keys(&mut self, captain: RangeId) -> Result<(), TxnError> {
         self.turn(captain)?;
         let may_miss = !self.wants_snapshot && !self.is_drawn_everywhere() && self.options.as_of.is_none();
-        if may_miss && self.read_ts <= self.db.store().ranges().regrouped() {
+        if may_miss && self.read_ts <= self.db.store().known().regrouped() {
             self.is_readable = false;
         }
         Ok(())
@@ -205,11 +207,22 @@ impl Txn {
     /// A timestamp above the clock of the present leaseholder, or of all.
     pub(crate) async fn draw_over_crews(&self, of_all: bool) -> Result<Timestamp, TxnError> {
         let (db, cancel, expected) = (&self.db, &self.options.cancel, self.expected);
-        let crews = if of_all { db.crews() } else { vec![db.crew(self.captain)] };
         loop {
+            let known = db.store().known();
+            let crews = if of_all { db.crews() } else { vec![db.crew(self.captain)] };
+            // Together they have all keys, or there is a crew that is not known here.
+            let keys = |captain| if of_all { known.of_crew(captain) } else { Vec::new() };
             let expected_at = |captain| expected.map(|planned| db.expected_at(captain, planned));
-            let draws = crews.iter().map(|crew| crew.draw(db.node, expected_at(crew.captain), cancel));
+            let draws = crews
+                .iter()
+                .map(|crew| crew.draw(db.node, keys(crew.captain), expected_at(crew.captain), cancel));
             let drawn: Result<Vec<Timestamp>, TxnError> = join_all(draws).await.into_iter().collect();
+            if of_all
+                && matches!(drawn, Err(TxnError::Retry { .. }))
+                && !Arc::ptr_eq(&known, &db.store().known())
+            {
+                continue;
+            }
             // Rows may have been shown, and mostly it is only a new tenure, or one that was not met before.
             let is_stale = matches!(drawn, Err(TxnError::Stale));
             if !is_stale || Some(unless_canceled(cancel, db.ask_watch()).await??) != expected {

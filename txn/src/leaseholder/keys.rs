@@ -1,8 +1,8 @@
 //! The keys of a leaseholder: those of its crew ([`crate::crews`]).
 //!
 //! They are the same for its whole tenure. Whoever has a range split apart gives the lease up first; so whatever was read and
-//! locked under it was of these keys, and nobody else could change them meanwhile (R23). A gateway may ask for others: its descriptors
-//! may be late or, while a snapshot of a range that has split comes in, lack some keys. So may this node's own.
+//! locked under it was of these keys, and nobody else could change them meanwhile (R23). A gateway may ask for others: what it knows
+//! of ranges may be late ([`crate::survey`]). So may this node's own.
 
 use bytes::Bytes;
 use cairn_kv::version::in_span;
@@ -24,10 +24,10 @@ pub struct Keys {
 impl Keys {
     /// The keys of a captain's crew; `None`: there is no other one.
     pub fn of(ranges: &Ranges, captain: RangeId, objects: &Bytes) -> Option<Keys> {
-        if ranges.captains() == [captain] {
+        let spans = ranges.of_crew(captain);
+        if spans.first().is_some_and(|(start, end)| start.is_empty() && end.is_empty()) {
             return None;
         }
-        let spans = ranges.of_crew(captain);
         let objects = (!objects.is_empty()).then(|| objects.clone());
         Some(Keys { spans, objects })
     }
@@ -79,6 +79,8 @@ impl Keys {
             Body::Split(split) | Body::SplitApart(split) | Body::Merge(split) => self.have(&split.key),
             Body::Clear(clear) => span(&clear.span),
             Body::Conclude(conclude) => span(&conclude.span),
+            Body::Warn(warn) => span(&warn.span),
+            Body::DrawOver(over) => over.spans.iter().all(span),
             Body::CollectGarbage(collect) => collect.spans.iter().all(span),
             _ => true,
         }

@@ -129,6 +129,8 @@ pub struct Leaseholder {
     holds_intents_off: AtomicBool,
     /// Held by who is about to do that.
     gives_away: tokio::sync::Mutex<()>,
+    /// The captain of a crew that this one is to become a part of, and is on other nodes; monotonic time when that was last asked for.
+    pub(crate) joins: Mutex<Option<(RangeId, u64)>>,
     /// The way to other crews' leaseholders.
     pub(crate) db: Weak<Db>,
     /// Set when that is over.
@@ -190,6 +192,7 @@ impl Leaseholder {
             prepared: AllPrepared::default(),
             holds_intents_off: AtomicBool::new(false),
             gives_away: tokio::sync::Mutex::default(),
+            joins: Mutex::default(),
             db: Arc::downgrade(db),
             ended: CancelToken::default(),
             watched: Watched::new(config.watched.clone(), lease.sequence, store.identity().store),

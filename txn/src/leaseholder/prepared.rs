@@ -675,8 +675,9 @@ impl Leaseholder {
 
     /// Whether all that have keys of a span have concluded a transaction there.
     async fn conclude_in(&self, txn_id: &TxnId, commit_ts: Timestamp, start: &Bytes, end: &Bytes) -> bool {
-        let Some(parts) = parts_of(&self.store.ranges(), start, end) else { return false };
-        for (captain, start, end) in parts.into_iter().filter(|(captain, ..)| *captain != self.captain) {
+        let Some(parts) = parts_of(&self.store.known(), start, end) else { return false };
+        // Keys that it has given away may still be taken for its own here: then it is asked like any other, and refuses.
+        for (captain, start, end) in parts.into_iter().filter(|(_, start, end)| !self.has_span(start, end)) {
             let Some(db) = self.db.upgrade() else { return false };
             let crew = db.crew(captain);
             drop(db);

@@ -118,13 +118,13 @@ pub(super) async fn replicate(
     }
 }
 
-/// The ranges, all of which a leaseholder has, unless its lease is over.
+/// The ranges here. A leaseholder has all of its crew, unless its lease is over.
 fn ranges_of(store: &Store) -> Result<Arc<Ranges>, ProposeError> {
     let ranges = store.ranges();
-    match ranges.firsts().first() {
-        Some(first) if first.is_empty() => Ok(ranges),
-        _ => Err(ProposeError::Unavailable("this node has no replicas any more".into())),
+    if ranges.firsts().is_empty() {
+        return Err(ProposeError::Unavailable("this node has no replicas any more".into()));
     }
+    Ok(ranges)
 }
 
 /// Whether the lease that stands for a range is this one.

@@ -111,6 +111,11 @@ impl Leaseholder {
         answer.encode_to_vec().into()
     }
 
+    /// The refusal of keys that are not its own, with what is known of whose they are.
+    fn elsewhere(&self) -> Outcome {
+        Outcome::Elsewhere(wire::Descriptors::of(&self.store.known()))
+    }
+
     fn not_leaseholder(&self, was_begun: bool) -> Outcome {
         let leaseholder = self.store.leaseholder_hint(self.captain);
         Outcome::NotLeaseholder(NotLeaseholder { leaseholder, was_begun })
@@ -153,7 +158,7 @@ impl Leaseholder {
         };
         if self.keys.as_ref().is_some_and(|keys| !keys.are_asked_for(&body)) && !self.faults.any_keys {
             // A range was split apart, and the gateway does not know it yet.
-            return Ok(Outcome::Elsewhere(Done {}));
+            return Ok(self.elsewhere());
         }
         let expected = expected.map(Watch::from);
         let never = CancelToken::default();
@@ -174,7 +179,7 @@ impl Leaseholder {
             Body::Points(points) if !is_step => self.serve_points(points, holder, &never).await,
             Body::Chunk(chunk) => self.serve_chunk(chunk, holder, &never).await,
             Body::Refresh(refresh) => self.serve_refresh(refresh, holder, &never).await,
-            Body::Draw(_) => {
+            Body::Draw(_) | Body::DrawOver(_) => {
                 let drawn = self.draw().await?;
                 self.confirm_read(drawn, &never).await.map(|()| Outcome::Drawn(drawn.0))
             }
@@ -497,7 +502,7 @@ impl Leaseholder {
     async fn find_commit(&self, identity: &Identity) -> Result<Outcome, TxnError> {
         let TxnIdentity { txn_id, anchor, start_ts } = TxnIdentity::try_from(identity)?;
         if !self.has_key(&anchor) {
-            return Ok(Outcome::Elsewhere(Done {}));
+            return Ok(self.elsewhere());
         }
         let ambiguous = |error: TxnError| TxnError::Ambiguous(error.to_string());
         if let Some(holder) = self.holders.find(&txn_id).filter(|holder| holder.is_ending()) {

@@ -30,6 +30,7 @@ use crate::crews::Crew;
 use crate::db::Target;
 use crate::garbage::raise_thresholds;
 use crate::sizing::{behind_catalog, keep_sized};
+use crate::survey::keep_surveying;
 use crate::{CancelToken, Db, TxnError};
 
 /// How long a request waits for a lease to be supported that is not lost.
@@ -217,6 +218,7 @@ pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(),
     store.env().runtime.spawn("gateways", Box::pin(look_after_gateways(Arc::downgrade(&leaseholder))));
     if !leaseholder.has_span(b"", b"") {
         // From here on this node's transactions have to look whose a key is.
+        db.is_apart.store(true, Ordering::SeqCst);
         drop(db.crews());
     }
     crew.turn_to(Target::Local(leaseholder));
@@ -244,9 +246,14 @@ async fn look_after_gateways(leaseholder: Weak<Leaseholder>) {
 
 /// Follows the leases of the node's store, until that or `db` is gone: of each crew by itself, so that none waits for another.
 pub(crate) async fn follow_all(db: Weak<Db>, mut changes: LeaseChanges) {
+    let mut surveys = false;
     loop {
         let Some(following) = db.upgrade() else { return };
         let store = following.store();
+        if !surveys && !store.ranges().are_whole() {
+            surveys = true;
+            store.env().runtime.spawn("surveys", Box::pin(keep_surveying(Weak::clone(&db))));
+        }
         for crew in following.crews().into_iter().filter(|crew| crew.begins_to_be_followed()) {
             let task = follow(Weak::clone(&db), crew.captain, store.lease_changes());
             store.env().runtime.spawn("tenures", Box::pin(task));

@@ -119,7 +119,7 @@ impl Parting {
             }
             return Ok(true);
         }
-        let (crews, nodes) = (store.ranges().captains().len(), others.len() + 1);
+        let (crews, nodes) = (store.known().captains().len(), others.len() + 1);
         let mut part = None;
         if crews < MOST_UNASKED && nodes > REPLICAS {
             part = large_part(&chart.sizes(), sizing.crew_bytes, lowest).map(|span| (span, Boundary::Size));
@@ -144,12 +144,12 @@ impl Parting {
 
 /// The captain of the crew before a leaseholder's, if that is of no use any more.
 fn heir(leaseholder: &Leaseholder) -> Result<Option<RangeId>, TxnError> {
-    let ranges = leaseholder.store.ranges();
+    let ranges = leaseholder.store.known();
     let captain = leaseholder.store.descriptor(leaseholder.captain);
     let Some(captain) = captain.filter(|captain| captain.boundary() != Boundary::Asked) else {
         return Ok(None);
     };
-    for (start, end) in ranges.of_crew(captain.range) {
+    for (start, end) in leaseholder.store.ranges().of_crew(captain.range) {
         if has_anything(leaseholder.engine(), &start, &end)? {
             return Ok(None);
         }

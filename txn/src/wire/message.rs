@@ -1,7 +1,10 @@
 //! Requests and answers, as protocol buffers.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cairn_kv::mvcc::ProvisionalValue;
+use cairn_raft::command::RangeDescriptor;
 
 /// A node's gateway, from its start to its end.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ::prost::Message)]
@@ -50,7 +53,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51, 55, 60, 61"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51, 55, 60, 61, 70, 71"
     )]
     pub body: Option<Body>,
 }
@@ -213,6 +216,53 @@ pub enum Body {
     /// Whether a staging transaction has its intents here; if not, it never will have.
     #[prost(message, tag = "61")]
     AskIntents(AskIntents),
+    /// To another node, whatever that has: what does it know of ranges, unless that has this digest, and what does it lead?
+    #[prost(fixed64, tag = "70")]
+    Survey(u64),
+    /// A snapshot is drawn, by who has all of these keys.
+    #[prost(message, tag = "71")]
+    DrawOver(Spans),
+}
+
+/// See [`Body::DrawOver`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Spans {
+    /// The spans.
+    #[prost(message, repeated, tag = "1")]
+    pub spans: Vec<Span>,
+}
+
+/// What a node knows of the cluster's ranges.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Descriptors {
+    /// Each as it was once.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: Vec<RangeDescriptor>,
+}
+
+/// The answer to [`Body::Survey`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Surveyed {
+    /// All that the node knows; none: who asks knows the same.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: Vec<RangeDescriptor>,
+    /// The crews that it leads.
+    #[prost(message, repeated, tag = "2")]
+    pub led: Vec<Led>,
+}
+
+/// A crew that a node leads.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Led {
+    /// Its captain.
+    #[prost(uint64, tag = "1")]
+    pub captain: u64,
+    /// Sequence of its lease.
+    #[prost(uint64, tag = "2")]
+    pub lease: u64,
+    /// Bytes of those of its ranges, by their numbers, of which who asks has no replica.
+    #[prost(btree_map = "uint64, uint64", tag = "3")]
+    pub sizes: BTreeMap<u64, u64>,
 }
 
 /// See [`Body::Prepare`] and [`crate::leaseholder::prepared`].
@@ -374,11 +424,14 @@ pub struct Announce {}
 pub struct Draw {}
 
 /// Asks a gateway for its sessions.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Tell {
     /// Sequence of the new lease. Answers under earlier ones count for nothing at the gateway from now on.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
+    /// The ranges that it stands for, where there are several crews.
+    #[prost(message, repeated, tag = "2")]
+    pub ranges: Vec<RangeDescriptor>,
 }
 
 /// A gateway's sessions.
@@ -810,7 +863,7 @@ pub struct Answer {
     /// How it went.
     #[prost(
         oneof = "Outcome",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 70"
     )]
     pub outcome: Option<Outcome>,
 }
@@ -871,13 +924,16 @@ pub enum Outcome {
     Ended(Ended),
     /// Keys that were asked for are another crew's by now. A commit may have taken effect before.
     #[prost(message, tag = "33")]
-    Elsewhere(Done),
+    Elsewhere(Descriptors),
     /// What the layer above says to a question.
     #[prost(bytes = "bytes", tag = "40")]
     Answered(Bytes),
     /// Whether all intents are there that were asked for.
     #[prost(bool, tag = "60")]
     AreThere(bool),
+    /// What a node knows of ranges, and what it leads.
+    #[prost(message, tag = "70")]
+    Surveyed(Surveyed),
 }
 
 /// Nothing to tell.

@@ -11,7 +11,7 @@
 //! A leaseholder lives as long as its store has the lease ([`crate::leaseholder::tenure`]). A transaction belongs to
 //! where the lease was when it began to do something: at a leaseholder that was local it fails once that tenure is
 //! over; through messages it follows the lease, even back to its own node.
-//! Where the lease is a gateway learns from its own store's replica or from whoever it asks in vain, or it asks all
+//! Where the lease is a gateway learns from its own store's replica, from who has taken it ([`Tell`]) or from whoever it asks in vain, or it asks all
 //! contacts in turn. A call is given up when the peer is silent, or when the replica hears that somebody else leads.
 //!
 //! # What may be lost, doubled or late
@@ -106,7 +106,7 @@ pub use cairn_kv::seam::NodeId;
 pub use message::*;
 
 /// Newest version of requests and answers that this binary understands; the one it sends.
-pub const WIRE_VERSION: u32 = 8;
+pub const WIRE_VERSION: u32 = 9;
 
 /// No encoded request or answer is longer.
 pub const MAX_MESSAGE_BYTES: usize = (4 << 20) + (1 << 20);

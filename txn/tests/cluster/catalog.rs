@@ -302,7 +302,7 @@ fn a_circle_over_tables_that_are_locked_with_rows_held_before_is_broken() {
 
 #[test]
 fn a_schema_change_fails_where_a_crew_is_born_under_its_lock() {
-    // The third node has no replicas, and never hears of crews.
+    // The third node has no replicas: it hears of crews from others, unless it is cut off.
     for (gateway, strength) in [(1, Some(SchemaChange)), (2, Some(SchemaChange)), (2, None)] {
         for max_buffer_bytes in [DbConfig::default().max_buffer_bytes, 1] {
             let config = DbConfig { max_buffer_bytes, ..config(Faults::default()) };
@@ -311,9 +311,16 @@ fn a_schema_change_fails_where_a_crew_is_born_under_its_lock() {
                 let first = cluster.up().await;
                 let db = cluster.db(if gateway == 1 { 1 - first } else { gateway }).expect("it runs");
                 let mut txn = begin(&db, 1);
-                txn.lock(TABLE.as_bytes(), strength.unwrap_or(ShareUpdateExclusive)).await.expect("free");
+                match strength {
+                    Some(strength) => txn.lock(TABLE.as_bytes(), strength).await.expect("free"),
+                    None => cluster.isolate(gateway),
+                }
                 cluster.split_apart(&bytes("m"), first).await;
                 cluster.sleep_ms(100).await;
+                cluster.network.heal();
+                if strength.is_none() {
+                    txn.lock(TABLE.as_bytes(), ShareUpdateExclusive).await.expect("free");
+                }
                 for key in ["a", "a2"] {
                     txn.put(bytes(key), bytes("changed")).await.expect("its session goes on");
                 }

@@ -1,4 +1,4 @@
-//! Three simulated machines with a store and a database each.
+//! Simulated machines, three as a rule, with a store and a database each.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -54,17 +54,21 @@ impl Cluster {
     }
 
     pub fn founded(seed: u64, config: DbConfig, founded_with: Vec<Vec<NodeId>>) -> Cluster {
-        let outside = Env::new(seed);
+        let (outside, nodes) = (Env::new(seed), founded_with.len());
         Cluster {
-            machines: (0..NODES).map(|_| Machine::beside(&outside)).collect(),
+            machines: (0..nodes).map(|_| Machine::beside(&outside)).collect(),
             network: SimNetwork::new(&outside),
             outside,
             founded_with,
-            dbs: RefCell::new(vec![None; NODES]),
+            dbs: RefCell::new(vec![None; nodes]),
             config,
             crashes: Cell::new(0),
-            sent: (0..NODES).map(|_| Arc::default()).collect(),
+            sent: (0..nodes).map(|_| Arc::default()).collect(),
         }
+    }
+
+    fn nodes(&self) -> std::ops::Range<usize> {
+        0..self.machines.len()
     }
 
     /// Drives the world until `future` completes.
@@ -90,12 +94,13 @@ impl Cluster {
         let store =
             StoreConfig { segment_bytes: 64 << 10, hlc_lead_micros: 50_000, ..StoreConfig::default() };
         let (engine, config) = (machine.traced_engine(), self.config.clone());
+        let others = self.nodes().filter(|other| *other != node).map(id).collect();
         let opened = Arc::new(Mutex::new(None));
         let slot = Arc::clone(&opened);
         let open = async move {
             let store = Store::open_or_found(env, engine, store, founding).await.expect("the store opens");
             let db = Db::open(store, config).await.expect("the database opens");
-            db.set_contacts((0..NODES).filter(|other| *other != node).map(id).collect());
+            db.set_contacts(others);
             *slot.lock() = Some(db);
         };
         self.spawn(node, open);
@@ -111,7 +116,7 @@ impl Cluster {
 
     /// Starts all nodes; returns the one with the lease.
     pub async fn up(&self) -> usize {
-        for node in 0..NODES {
+        for node in self.nodes() {
             self.start(node).await;
         }
         self.leader(3_000).await
@@ -132,7 +137,7 @@ impl Cluster {
         let begun = self.now_ms();
         loop {
             let leads = |node: &usize| self.db(*node).is_some_and(|db| db.has_lease());
-            if let Some(leader) = (0..NODES).find(leads) {
+            if let Some(leader) = self.nodes().find(leads) {
                 return leader;
             }
             let seed = self.outside.seed;
@@ -146,7 +151,7 @@ impl Cluster {
         let begun = self.now_ms();
         loop {
             let serves = |node: &usize| self.db(*node).is_some_and(|db| db.serves(key));
-            if let Some(server) = (0..NODES).find(serves) {
+            if let Some(server) = self.nodes().find(serves) {
                 return server;
             }
             let seed = self.outside.seed;
@@ -176,7 +181,7 @@ impl Cluster {
     /// Gives what has a key to another node; false: that cannot be done now.
     pub async fn cede_key(&self, key: &[u8], to: usize) -> bool {
         let serves = |node: &usize| self.db(*node).is_some_and(|db| db.serves(key));
-        let Some(server) = (0..NODES).find(serves) else { return false };
+        let Some(server) = self.nodes().find(serves) else { return false };
         let db = self.db(server).expect("it serves");
         let captain = db.store().ranges().find(key).map_or(FIRST_RANGE, |range| range.captain());
         self.on(server, async move { db.store().cede(captain, id(to)).await.is_ok() }).await == Some(true)
@@ -241,7 +246,7 @@ impl Cluster {
 
     /// Nothing passes between the node and the others any more.
     pub fn isolate(&self, node: usize) {
-        for other in (0..NODES).filter(|other| *other != node) {
+        for other in self.nodes().filter(|other| *other != node) {
             let cut = Link { cut: true, ..Link::default() };
             self.network.set_link(id(node), id(other), cut);
             self.network.set_link(id(other), id(node), cut);

@@ -1,0 +1,223 @@
+//! Five nodes of which each lacks the replicas of some crew.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::seam::NodeId;
+use cairn_raft::command::ReplicaRole;
+use cairn_txn::{CancelToken, Db, DbConfig, Isolation, TxnError, TxnOptions};
+
+use super::cluster::{Cluster, MOST_OFF_MICROS, id};
+use super::{bytes, gap, open_loop, put, put_again};
+
+/// A key of each crew, and the nodes that have it. The first crew has the keys from "w" on, too.
+const CREWS: [(&str, [usize; 3]); 3] = [("a", [0, 1, 2]), ("k", [2, 3, 4]), ("t", [0, 1, 3])];
+
+const LEVELS: [Isolation; 3] = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
+
+fn five(seed: u64) -> Cluster {
+    let founders = vec![id(0), id(1), id(2)];
+    let founded_with = (0..5).map(|node| if node < 3 { founders.clone() } else { Vec::new() });
+    Cluster::founded(seed, DbConfig::default(), founded_with.collect())
+}
+
+/// What something comes to that a node's database does.
+async fn at<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    cluster: &Cluster,
+    node: usize,
+    does: impl FnOnce(Arc<Db>) -> F,
+) -> T {
+    cluster.on(node, does(cluster.db(node).expect("it runs"))).await.expect("it runs")
+}
+
+/// Has the crews where [`CREWS`] says.
+async fn seat_all(cluster: &Cluster) {
+    let first = cluster.up().await;
+    at(cluster, first, |db| async move { db.split(&bytes("w")).await }).await.expect("split");
+    for key in ["t", "k"] {
+        cluster.split_apart(&bytes(key), 0).await;
+    }
+    for (key, nodes) in &CREWS[1..] {
+        seat(cluster, key, *nodes).await;
+    }
+    cluster.sleep_ms(1_500).await;
+    for node in 0..5 {
+        let ranges = cluster.db(node).expect("it runs").store().ranges();
+        for (key, nodes) in CREWS {
+            assert_eq!(ranges.find(key.as_bytes()).is_some(), nodes.contains(&node), "{key} on {node}");
+        }
+    }
+}
+
+/// Has the range of a key on these nodes, and on no others.
+async fn seat(cluster: &Cluster, key: &'static str, nodes: [usize; 3]) {
+    let (wanted, begun) = (nodes.map(id), cluster.now_ms());
+    loop {
+        let step = move |db: Arc<Db>| async move {
+            let store = db.store();
+            let range = store.ranges().find(key.as_bytes()).cloned().expect("it serves");
+            let role = |node: &NodeId| range.replicas.iter().find(|of| of.store == *node).map(|of| of.role());
+            // What is refused is tried again.
+            if let Some(node) = wanted.iter().find(|node| role(node).is_none()) {
+                drop(store.add_learner(range.range, *node).await);
+            } else if wanted.iter().any(|node| role(node) != Some(ReplicaRole::Voter)) {
+                drop(store.begin_to_change_voters(range.range, &wanted).await);
+            } else if let Some(other) = range.replicas.iter().find(|of| !wanted.contains(&of.store)) {
+                drop(store.remove_replica(range.range, other.store).await);
+            } else {
+                return true;
+            }
+            false
+        };
+        if at(cluster, cluster.server_of(key.as_bytes(), 3_000).await, step).await {
+            return;
+        }
+        assert!(cluster.now_ms() < begun + 10_000, "{key} does not come to {nodes:?}");
+        cluster.sleep_ms(50).await;
+    }
+}
+
+async fn put_all(db: Arc<Db>, isolation: Isolation, value: String) -> Result<(), TxnError> {
+    let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
+    for key in ["a", "k", "t", "x"] {
+        txn.get_for_update(key.as_bytes()).await?;
+        txn.put(bytes(key), bytes(&value)).await?;
+    }
+    txn.commit().await.map(|_| ())
+}
+
+async fn get_all(db: Arc<Db>, isolation: Isolation, keys: &[&str]) -> Result<Vec<Option<Bytes>>, TxnError> {
+    let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
+    let mut found = Vec::new();
+    for key in keys {
+        found.push(txn.get(key.as_bytes()).await?);
+    }
+    txn.commit().await.map(|_| found)
+}
+
+#[test]
+fn every_node_serves_every_key_also_when_it_has_just_started() {
+    for seed in 0..3 {
+        let cluster = five(seed);
+        cluster.run(async {
+            seat_all(&cluster).await;
+            for writer in 0..5 {
+                cluster.crash(writer);
+                cluster.start(writer).await;
+                cluster.sleep_ms(2_000).await;
+                for isolation in LEVELS {
+                    let value = format!("{writer} {isolation:?}");
+                    at(&cluster, writer, |db| put_all(db, isolation, value.clone())).await.expect("written");
+                    for reader in 0..5 {
+                        let found = at(&cluster, reader, |db| get_all(db, isolation, &["a", "k", "t", "x"]));
+                        let expected = vec![Some(bytes(&value)); 4];
+                        assert_eq!(found.await.expect("read"), expected, "seed {seed}: {reader}");
+                    }
+                }
+            }
+            cluster.sleep_ms(500).await;
+            for node in 0..5 {
+                assert_eq!(cluster.db(node).expect("it runs").describe_unfinished(), "", "seed {seed}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_gateway_without_a_replica_follows_a_lease_that_is_ceded_or_whose_holder_dies() {
+    for seed in 0..6 {
+        let cluster = five(seed);
+        cluster.run(async {
+            seat_all(&cluster).await;
+            while cluster.server_of(b"k", 1_000).await != 3 {
+                cluster.cede_key(b"k", 3).await;
+                cluster.sleep_ms(5).await;
+            }
+            let cede = async {
+                cluster.sleep_ms(200).await;
+                assert!(cluster.cede_key(b"k", 4).await);
+            };
+            let met = open_loop(&cluster, 0, 400, cede).await;
+            assert!(met.failures.is_empty() && gap(&met) <= 100, "seed {seed}: {} ms", gap(&met));
+            assert_eq!(cluster.server_of(b"k", 1).await, 4);
+            let kill = async {
+                cluster.sleep_ms(200 + seed * 37 % 100).await;
+                cluster.crash(4);
+            };
+            let met = open_loop(&cluster, 0, 1_500, kill).await;
+            println!("seed {seed}: {} ms", gap(&met));
+            assert!(met.failures.is_empty() && gap(&met) < 1_000, "seed {seed}: {} ms", gap(&met));
+        });
+    }
+}
+
+#[test]
+fn a_gateway_that_has_missed_the_birth_of_a_crew_sees_what_was_committed_there() {
+    for (seed, isolation) in (0..).zip(LEVELS) {
+        let cluster = five(seed);
+        cluster.run(async {
+            seat_all(&cluster).await;
+            for key in ["a", "t"] {
+                while cluster.server_of(key.as_bytes(), 1_000).await != 1 {
+                    cluster.cede_key(key.as_bytes(), 1).await;
+                    cluster.sleep_ms(5).await;
+                }
+            }
+            cluster.isolate(0);
+            cluster.split_apart(&bytes("p"), 4).await;
+            while cluster.server_of(b"k", 1_000).await != 2 {
+                cluster.cede_key(b"k", 2).await;
+                cluster.sleep_ms(5).await;
+            }
+            cluster.set_ahead(4, MOST_OFF_MICROS);
+            at(&cluster, 4, |db| async move { put_again(&db, "q", "new").await }).await.expect("written");
+            let known = || cluster.db(0).expect("it runs").store().known().captains().len();
+            assert_eq!(known(), 3);
+            cluster.network.heal();
+            let mut found = at(&cluster, 0, |db| get_all(db, isolation, &["a", "q"])).await;
+            assert_eq!(known(), 4, "who refuses says whose the keys are");
+            if isolation == Isolation::Serializable && found.is_err() {
+                found = at(&cluster, 0, |db| get_all(db, isolation, &["a", "q"])).await;
+            }
+            assert_eq!(found.expect("read"), [None, Some(bytes("new"))], "{isolation:?}");
+        });
+    }
+}
+
+#[test]
+fn ranges_are_split_and_leases_moved_from_a_node_that_has_none_of_them() {
+    let cluster = five(0);
+    cluster.run(async {
+        seat_all(&cluster).await;
+        let asks = |db: Arc<Db>| async move {
+            let never = CancelToken::default();
+            db.lead_apart(&bytes("m"), &bytes("p"), &never).await?;
+            let captain = db.store().known().find(b"m").expect("known").range;
+            db.relocate(captain, id(4), &never).await?;
+            db.split(&bytes("r")).await?;
+            db.survey().await;
+            put(&db, "n", "1").await.map(|()| db.store().known().firsts().to_vec())
+        };
+        let firsts = at(&cluster, 0, asks).await.expect("done");
+        assert_eq!(firsts, ["", "k", "m", "p", "r", "t", "w"].map(bytes));
+        assert_eq!(cluster.server_of(b"n", 1).await, 4);
+    });
+}
+
+#[test]
+fn nobody_serves_a_crew_who_lacks_one_of_its_ranges() {
+    let cluster = five(0);
+    cluster.run(async {
+        seat_all(&cluster).await;
+        // It has the first range, and nothing of the keys behind the other crews.
+        seat(&cluster, "a", [0, 1, 4]).await;
+        while !cluster.cede_key(b"a", 4).await {
+            cluster.sleep_ms(5).await;
+        }
+        for _ in 0..1_000 {
+            assert!(!cluster.db(4).expect("it runs").has_lease());
+            cluster.sleep_ms(1).await;
+        }
+        cluster.leader(3_000).await;
+    });
+}
