@@ -64,7 +64,10 @@ pub fn db_config() -> DbConfig {
 
 /// Opens SQL over a database, as soon as that can be reached.
 pub async fn open_sql(db: &Arc<Db>) -> Result<Arc<SqlNode>, SqlError> {
-    once_available(db, || SqlNode::open(Arc::clone(db))).await
+    let sql = once_available(db, || SqlNode::open(Arc::clone(db))).await?;
+    // Others answer by now: the first statements find who has their keys.
+    db.survey().await;
+    Ok(sql)
 }
 
 /// What the beginning of a node waits before it tries again.

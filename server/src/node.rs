@@ -423,7 +423,7 @@ impl http::Status for NodeStatus {
             let (store, engine) = (opened.store.stats(), cache.stats());
             let leases = crate::cluster::replication::led(&opened.store).len() as u64;
             metrics.gauge("leases", "Leases that this node has, each for one range or many", leases);
-            let crews = opened.store.ranges().captains().len() as u64;
+            let crews = opened.store.known().captains().len() as u64;
             metrics.gauge("crews", "Leases that there are, whichever node has them", crews);
             metrics.counter("commits", "Log entries applied", store.commits);
             metrics.counter("log_syncs", "Syncs of the log", store.syncs);

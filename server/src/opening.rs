@@ -140,7 +140,6 @@ impl Opening {
         if !refused.is_empty() {
             return Err(Error::new(format!("the store in {} cannot be used: {refused}", path.display())));
         }
-        replication::until_keys_are_known(&place, db.store()).await;
         place.clients.belongs_to(me.node);
         let _ = sql.max_connections.set(place.clients.limit());
         if let Some(keyring) = place.links.0.clone() {

@@ -116,10 +116,17 @@ impl StoppedNode {
             let store = StoppedStore::open(&path)?;
             let replicas = log_reader::replicas(Arc::clone(&store.log), &*store.engine);
             let replicas = replicas.map_err(|error| store_error(&path, &error.into()))?;
+            let has = |key: &[u8]| replicas.values().any(|of| of.descriptor.start == key);
+            let is_whole = has(b"") && replicas.values().all(|of| has(&of.descriptor.end));
             // What one of them lacks is told of all.
-            Ok((store, replicas.len(), replicas.into_values().min_by_key(ReplicaInfo::complete_until)))
+            Ok((
+                store,
+                replicas.len(),
+                is_whole,
+                replicas.into_values().min_by_key(ReplicaInfo::complete_until),
+            ))
         });
-        let (store, ranges, replica) =
+        let (store, ranges, is_whole, replica) =
             opened.await.map_err(|_| Error::new("opening the store panicked"))??;
         let path = store.path().to_owned();
         let Some(replica) = replica.filter(|_| store.stopped.has_replica) else {
@@ -128,7 +135,7 @@ impl StoppedNode {
                 path.display()
             )));
         };
-        let notice = notice(&replica, ranges);
+        let notice = notice(&replica, ranges, is_whole);
         let folder = Folder::create("debug")?;
         let runtime = TokioRuntime::current();
         let sql = open_sql(&store, &folder, &runtime, notice.clone()).await;
@@ -212,9 +219,13 @@ async fn open_sql(
     sql.map_err(|error| error.message().to_string())
 }
 
-/// What sessions are told: how much of the truth this store has, of whose `ranges` that of `replica` has least.
-fn notice(replica: &ReplicaInfo, ranges: usize) -> SqlError {
-    let what = |detail: String| {
+/// What sessions are told: how much of the truth this store has, of whose `ranges` that of `replica` has least. `is_whole`: they
+/// have all keys.
+fn notice(replica: &ReplicaInfo, ranges: usize, is_whole: bool) -> SqlError {
+    let what = |mut detail: String| {
+        if !is_whole {
+            detail.insert_str(0, "Some ranges are on other nodes only: their rows are MISSING here. ");
+        }
         let message =
             format!("this is the store of node {}, which is stopped: it can only be read", replica.store);
         SqlError::new(SqlState::SUCCESS, message)

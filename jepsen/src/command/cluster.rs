@@ -8,6 +8,7 @@ use cairn_jepsen::sim::cluster::ambush::Tally;
 use cairn_jepsen::sim::cluster::{self, Plan, Plant};
 use cairn_jepsen::workload::Workload;
 use cairn_kv::sim::Timeline;
+use cairn_server::cluster::placement::VOTERS;
 use clap::ValueEnum;
 use parking_lot::Mutex;
 
@@ -75,6 +76,7 @@ struct Totals {
     crashes: AtomicU64,
     leases: AtomicU64,
     follower_reads: AtomicU64,
+    commits_while_spread: AtomicU64,
     virtual_ms: AtomicU64,
     failed: AtomicU64,
     over_crews: Mutex<Tally>,
@@ -96,6 +98,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         crashes,
         leases,
         follower_reads,
+        commits_while_spread,
         virtual_ms,
         failed,
         over_crews,
@@ -116,6 +119,10 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     if arguments.apart && arguments.plant.is_none() {
         let (over_crews, cleared_ms) = (over_crews.into_inner(), cleared_ms.into_inner());
         println!("{over_crews}\nnothing was left of a dead coordinator after at most {cleared_ms} ms");
+        if arguments.nodes + arguments.spares > VOTERS as u64 {
+            let commits = commits_while_spread.into_inner();
+            println!("{commits} commits while a node lacked the replicas of a crew");
+        }
         let is_long = seeds * arguments.seconds >= SECONDS_FOR_ALL_BLOWS && arguments.workloads.is_empty();
         if let Some(missing) = over_crews.missing().filter(|_| is_long) {
             println!("FAILED: {missing:?} has never happened");
@@ -152,6 +159,7 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
         (&totals.crashes, report.crashes),
         (&totals.leases, report.leases),
         (&totals.follower_reads, report.follower_reads),
+        (&totals.commits_while_spread, report.commits_while_spread),
         (&totals.virtual_ms, report.virtual_time.as_millis() as u64),
         (&totals.failed, u64::from(report.failure.is_some())),
     ];

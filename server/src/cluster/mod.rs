@@ -7,7 +7,7 @@
 //! is refused, as it no longer knows what it has promised under that number.
 //!
 //! [`join`] is the beginning of a node that is started with `--join`; [`admin`] is what it asks, and what `cairn
-//! init` and `cairn node` ask; [`replication`] has replicas where [`placement`] says that they belong, whoever comes,
+//! init` and `cairn node` ask; [`replication`] has replicas where [`placement`] and [`seats`] say that they belong, whoever comes,
 //! leaves or dies, and leases where [`balance`] does. What a node knows of itself meanwhile, all of them find in its [`Place`].
 
 pub mod admin;
@@ -18,6 +18,7 @@ pub mod node_file;
 pub mod placement;
 pub mod registry;
 pub mod replication;
+pub mod seats;
 pub mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +40,7 @@ use crate::transport::{Links, Me, TcpTransport};
 use message::Peer;
 use node_file::NodeFile;
 
-/// The range that is there from the beginning, with the catalog: where it has replicas all others have theirs.
+/// The range that is there from the beginning, with the catalog: every node has a replica of it.
 pub const RANGE: RangeId = cairn_raft::store::FIRST_RANGE;
 
 /// The node that founds a cluster.

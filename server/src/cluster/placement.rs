@@ -6,6 +6,8 @@
 //! a moment with less than a quorum alive; where nobody can take a place, it is kept by whoever has it. A replica that
 //! nobody counts on any more is removed: the log would be kept for it. Its node gets another when it is back for good.
 //!
+//! So it is for the first crew, and for all while there are three nodes at most; else the others have only their voters ([`super::seats`]).
+//!
 //! **Voters are as far apart as can be**, by the localities of their nodes: the two that are closest count first, as what ends both
 //! ends the quorum. A vote goes from one node that is well to another only where that makes them strictly farther apart, so it comes to rest.
 
@@ -72,7 +74,7 @@ impl Absences {
     }
 
     /// Whether the node is away now.
-    fn is_away(&self, node: NodeId) -> bool {
+    pub(super) fn is_away(&self, node: NodeId) -> bool {
         self.away.get(&node).is_none_or(|away| away.is_now)
     }
 
@@ -80,6 +82,17 @@ impl Absences {
     fn is_reliable(&self, node: NodeId) -> bool {
         self.away.get(&node).is_some_and(|away| !away.is_now && away.sum.is_zero())
     }
+}
+
+/// What is to be done now about the replicas of a crew.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Steps {
+    /// Nodes that get one, without a vote.
+    pub added: Vec<NodeId>,
+    /// Nodes that lose theirs, which has none.
+    pub removed: Vec<NodeId>,
+    /// Who is to vote, where that is others than do.
+    pub voters: Option<Vec<NodeId>>,
 }
 
 /// The nodes as the leaseholder sees them.
@@ -96,8 +109,19 @@ impl Nodes<'_> {
     }
 
     /// Whether its replica is to go.
-    fn is_unwanted(&self, node: NodeId) -> bool {
+    pub(super) fn is_unwanted(&self, node: NodeId) -> bool {
         self.is_leaving(node) || self.absences.is_given_up(node)
+    }
+
+    /// Whether a replica could be counted on with a vote.
+    pub(super) fn is_ready(&self, replica: &ReplicaProgress) -> bool {
+        replica.is_close && !replica.needs_snapshot && replica.silent.is_some() && self.is_heir(replica.store)
+    }
+
+    /// What is to be done now for a crew with these replicas, which is to be on every node.
+    pub fn steps(&self, replicas: &[ReplicaProgress]) -> Steps {
+        let (added, removed) = (self.without_replica(replicas), self.to_be_removed(replicas));
+        Steps { added, removed, voters: self.better_voters(replicas) }
     }
 
     /// Nodes that are to get a replica.
@@ -114,14 +138,7 @@ impl Nodes<'_> {
         }
         let of_role = |role| replicas.iter().filter(move |replica| replica.role == role);
         let voters: Vec<NodeId> = of_role(ReplicaRole::Voter).map(|replica| replica.store).collect();
-        let is_ready = |replica: &&ReplicaProgress| {
-            let node = replica.store;
-            replica.is_close
-                && !replica.needs_snapshot
-                && replica.silent.is_some()
-                && self.absences.is_reliable(node)
-                && !self.is_leaving(node)
-        };
+        let is_ready = |replica: &&ReplicaProgress| self.is_ready(replica);
         // By number, so that all crews choose alike.
         let mut ready: BTreeSet<NodeId> =
             of_role(ReplicaRole::Learner).filter(is_ready).map(|replica| replica.store).collect();
@@ -166,7 +183,7 @@ impl Nodes<'_> {
 
     /// How many tiers of their localities each two of these nodes share, the closest first. Those that are not known to differ are as close as
     /// can be.
-    fn closeness(&self, nodes: &[NodeId]) -> Vec<usize> {
+    pub(super) fn closeness(&self, nodes: &[NodeId]) -> Vec<usize> {
         let tiers = |node: NodeId| {
             let peer = self.members.iter().find(|peer| peer.node == node);
             peer.map_or("", |peer| peer.locality.as_str()).split_terminator(',')
@@ -207,7 +224,7 @@ impl Nodes<'_> {
 }
 
 /// Whether no change of voters is under way.
-fn is_calm(replicas: &[ReplicaProgress]) -> bool {
+pub(super) fn is_calm(replicas: &[ReplicaProgress]) -> bool {
     replicas.iter().all(|replica| matches!(replica.role, ReplicaRole::Voter | ReplicaRole::Learner))
 }
 

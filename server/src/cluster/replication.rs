@@ -1,4 +1,4 @@
-//! Has replicas where they belong: the node that has the lease brings about what [`placement`](super::placement) says,
+//! Has replicas where they belong: the node that has the lease brings about what [`placement`](super::placement) and [`seats`](super::seats) say,
 //! one change after the other, each of which may come to nothing and is then looked at anew. Where ranges are led apart, each does
 //! so for the crews that it leads ([`Store::split_apart`]).
 //!
@@ -13,12 +13,14 @@ use std::time::Duration;
 use cairn_kv::seam::NodeId;
 use cairn_raft::command::{RangeDescriptor, ReplicaRole};
 use cairn_raft::{ProposeError, RangeId, ReplicaProgress, Store};
+use cairn_txn::Db;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::balance::{Crew, Loads, Move, next_move};
 use super::message::{NodeStatus, Peer};
-use super::placement::{Absences, Nodes};
+use super::placement::{Absences, Nodes, Steps, VOTERS};
+use super::seats::Seats;
 use super::{Place, RANGE, registry};
 use crate::connection::registry::Phase;
 
@@ -38,8 +40,9 @@ const REST: Duration = Duration::from_secs(20);
 /// A node that does not answer within this time is taken to have nothing to do.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// How often a node that waits for its replicas looks for them.
-const FILLING_PAUSE: Duration = Duration::from_millis(50);
+/// For so long after keys have gone to another crew, or a lease to another node, no replica moves or goes unless it has to: more ranges may be
+/// about to follow, which they can only on the same nodes.
+const SETTLING: Duration = Duration::from_secs(5);
 
 /// A change of voters that takes longer is looked at again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,7 +55,9 @@ pub fn led(store: &Store) -> Vec<RangeId> {
 
 /// Has a store's ranges where they belong.
 pub struct Keeper {
+    db: Arc<Db>,
     store: Arc<Store>,
+    settling: Duration,
     absences: Absences,
     loads: Loads,
     /// Monotonic time at which a lease was last given away for balance.
@@ -61,8 +66,16 @@ pub struct Keeper {
 
 impl Keeper {
     /// Nodes that are away for `replace_after` are replaced.
-    pub fn new(store: Arc<Store>, replace_after: Duration) -> Keeper {
-        Keeper { store, absences: Absences::new(replace_after), loads: Loads::default(), gave_nanos: None }
+    pub fn new(db: Arc<Db>, replace_after: Duration) -> Keeper {
+        let (store, settling) = (Arc::clone(db.store()), SETTLING.min(replace_after));
+        Keeper {
+            db,
+            store,
+            settling,
+            absences: Absences::new(replace_after),
+            loads: Loads::default(),
+            gave_nanos: None,
+        }
     }
 
     /// Whether a node has a replica, as far as the one here has applied.
@@ -73,12 +86,46 @@ impl Keeper {
         captains.into_iter().any(|captain| captain.replicas.iter().any(|replica| replica.store == node))
     }
 
-    /// Whether a node has a vote in another crew than this captain's, as far as is applied here.
-    fn votes_elsewhere(&self, captain: RangeId, node: NodeId) -> bool {
-        let ranges = self.store.ranges();
+    /// Whether a node has a vote in some of the crews that are meant, by their captains, as far as is known here.
+    fn votes_in(&self, node: NodeId, is_meant: impl Fn(RangeId) -> bool) -> bool {
+        let ranges = self.store.known();
         let mut replicas =
-            ranges.iter().filter(|range| range.captain() != captain).flat_map(|range| &range.replicas);
+            ranges.iter().filter(|range| is_meant(range.captain())).flat_map(|range| &range.replicas);
         replicas.any(|replica| replica.store == node && replica.role() != ReplicaRole::Learner)
+    }
+
+    /// The crews that are to have replicas on some nodes only.
+    fn seated(&self, nodes: &Nodes<'_>) -> Vec<Seats> {
+        let known = self.store.known();
+        if !nodes.are_many() || !known.have_rolls() {
+            return Vec::new();
+        }
+        let others = known.captains().iter().filter(|captain| **captain != RANGE);
+        others
+            .filter_map(|captain| self.seats(*captain))
+            .filter(|seats| seats.voters.len() >= VOTERS)
+            .collect()
+    }
+
+    /// Where a captain has its replicas, as far as is known here.
+    fn seats(&self, captain: RangeId) -> Option<Seats> {
+        let members = self.store.known().get(captain)?.members();
+        let of = |roles: &[ReplicaRole]| -> Vec<NodeId> {
+            members.iter().filter(|(_, role)| roles.contains(role)).map(|(node, _)| *node).collect()
+        };
+        Some(Seats {
+            captain,
+            voters: of(&[ReplicaRole::Voter, ReplicaRole::VoterIncoming]),
+            learners: of(&[ReplicaRole::Learner]),
+            leader: self.store.leaseholder_hint(captain),
+        })
+    }
+
+    /// Whether nothing of late says that a crew's keys are about to change.
+    fn has_settled(&self, captain: RangeId) -> bool {
+        let Some(lease) = self.store.lease(captain) else { return false };
+        let since = lease.start.max(self.store.known().regrouped());
+        self.store.env().clock.wall_micros() >= since.micros() + self.settling.as_micros() as u64
     }
 
     /// Looks who is there: every second or so, whoever has the lease. `reached` are the nodes that can be talked to.
@@ -103,8 +150,9 @@ impl Keeper {
     /// Does what is to be done now, for what is led here; whether there was anything.
     pub async fn mend(&self, members: &[Peer]) -> Result<bool, ProposeError> {
         let (mut is_changed, mut failed) = (false, None);
+        let nodes = Nodes { members, absences: &self.absences };
         for captain in led(&self.store) {
-            match self.mend_crew(captain, members).await {
+            match self.mend_crew(captain, &nodes).await {
                 Ok(changed) => is_changed |= changed,
                 Err(error) => failed = Some(error),
             }
@@ -117,7 +165,7 @@ impl Keeper {
     pub async fn measure(&mut self) -> BTreeMap<RangeId, u64> {
         let (store, mine) = (&self.store, self.store.identity().store);
         let mut logs = Vec::new();
-        if store.ranges().captains().len() > 1 {
+        if store.known().captains().len() > 1 {
             for captain in led(store) {
                 let progress = store.progress_of_crew(captain).await.unwrap_or_default();
                 logs.extend(
@@ -141,10 +189,9 @@ impl Keeper {
             .iter()
             .flat_map(|other| other.captains.iter().copied().zip(other.loads.iter().copied()))
             .collect();
-        let keeping = keeping(others);
+        let (keeping, known) = (keeping(others), store.known());
         let crew = |captain: &RangeId| {
-            let descriptor = store.descriptor(*captain)?;
-            let heirs = voters_of(&descriptor).into_iter().filter(|node| {
+            let heirs = voters_of(known.get(*captain)?).into_iter().filter(|node| {
                 nodes.is_heir(*node) && (*node == store.identity().store || keeping.contains(node))
             });
             let load = rates.get(captain).or_else(|| elsewhere.get(captain)).copied().unwrap_or(0);
@@ -156,7 +203,7 @@ impl Keeper {
             })
         };
         // Unless somebody is about to be elected.
-        let Some(crews) = store.ranges().captains().iter().map(crew).collect::<Option<Vec<Crew>>>() else {
+        let Some(crews) = known.captains().iter().map(crew).collect::<Option<Vec<Crew>>>() else {
             return Ok(false);
         };
         let next = next_move(&crews).filter(|next| next.from == store.identity().store);
@@ -178,18 +225,15 @@ impl Keeper {
         Ok(true)
     }
 
-    async fn mend_crew(&self, captain: RangeId, members: &[Peer]) -> Result<bool, ProposeError> {
+    async fn mend_crew(&self, captain: RangeId, nodes: &Nodes<'_>) -> Result<bool, ProposeError> {
         let store = &self.store;
-        let nodes = Nodes { members, absences: &self.absences };
         let Some(progress) = store.progress_of_crew(captain).await else { return Ok(false) };
-        let (added, mut removed) = (nodes.without_replica(&progress), nodes.to_be_removed(&progress));
-        // Only who has replicas of all keys can serve any.
-        removed.retain(|node| !self.votes_elsewhere(captain, *node));
+        let Steps { added, removed, voters } = self.steps(captain, nodes, &progress);
         for &node in &added {
             tracing::info!(node, "a node gets a replica");
             store.add_learner(captain, node).await?;
         }
-        let voters = self.next_voters(captain, &nodes, &progress);
+        let voters = self.next_voters(captain, nodes, voters);
         let aligned = self.align(captain, &removed, voters.as_deref()).await?;
         for &node in &removed {
             tracing::info!(node, "a node loses its replica");
@@ -207,15 +251,36 @@ impl Keeper {
         Ok(aligned || !added.is_empty() || !removed.is_empty() || voters.is_some())
     }
 
-    /// The voters that a crew's ranges are to have next, where that is others than the captain has. What an earlier change has left undone comes
+    /// What is to be done for a crew whose replicas have come so far.
+    fn steps(&self, captain: RangeId, nodes: &Nodes<'_>, progress: &[ReplicaProgress]) -> Steps {
+        let seated = self.seated(nodes);
+        if seated.iter().any(|seats| seats.captain == captain) {
+            let exchange = nodes.exchanges(&seated).remove(&captain);
+            let other = self.db.joins(captain).and_then(|other| self.seats(other));
+            let is_forced = exchange.is_some_and(|exchange| nodes.is_unwanted(exchange.goes));
+            let mut steps = match other.filter(|other| other.voters.iter().all(|node| nodes.is_heir(*node))) {
+                Some(other) => nodes.steps_towards(&other, self.store.identity().store, progress),
+                None if is_forced || self.has_settled(captain) => nodes.steps_of(exchange, progress),
+                None => Steps { removed: nodes.to_be_removed(progress), ..Steps::default() },
+            };
+            // A change that was begun in some of its ranges is ended or undone first.
+            steps.removed.retain(|node| !self.votes_in(*node, |crew| crew == captain));
+            return steps;
+        }
+        let mut steps = nodes.steps(progress);
+        // Who votes anywhere keeps them: by the first crew all stores know whether it is there, and old crews are led only by who has all.
+        steps.removed.retain(|node| !self.votes_in(*node, |crew| crew != captain));
+        steps
+    }
+
+    /// The voters that a crew's ranges are to have next, where that is others than the captain has: `better` ones. What an earlier change has left undone comes
     /// first: else ranges went apart until, one death later, no store had votes in all of them.
     fn next_voters(
         &self,
         captain: RangeId,
         nodes: &Nodes<'_>,
-        progress: &[ReplicaProgress],
+        better: Option<Vec<NodeId>>,
     ) -> Option<Vec<NodeId>> {
-        let better = nodes.better_voters(progress);
         let present = voters_of(&*self.store.descriptor(captain)?);
         let wanted: Option<BTreeSet<NodeId>> = better.as_ref().map(|better| better.iter().copied().collect());
         let ranges = self.store.ranges();
@@ -297,7 +362,7 @@ pub async fn run(place: Arc<Place>) {
         unreachable!("it begins when the store is open")
     };
     let mut changes = opened.store.lease_changes();
-    let mut keeper = Keeper::new(Arc::clone(&opened.store), place.replace_after);
+    let mut keeper = Keeper::new(Arc::clone(&opened.db), place.replace_after);
     let mut members = place.peers();
     let mut rounds = 0;
     let mut held = None;
@@ -341,7 +406,7 @@ pub async fn run(place: Arc<Place>) {
             let loads = keeper.measure().await;
             let is_calm = place.clients.phase() == Phase::Serving
                 && !place.keeps_leases
-                && opened.store.ranges().captains().len() > 1
+                && opened.store.known().captains().len() > 1
                 && rounds % SPREADING_ROUNDS == SPREADING_ROUNDS - 1;
             *place.loads.lock() = loads;
             if is_calm && let Err(error) = keeper.spread(&members, &others(&place).await).await {
@@ -389,18 +454,6 @@ async fn others(place: &Place) -> Vec<NodeStatus> {
 fn keeping(nodes: &[NodeStatus]) -> Vec<NodeId> {
     let keeps = |node: &&NodeStatus| node.is_serving && !node.is_draining && !node.peer.is_leaving;
     nodes.iter().filter(keeps).map(|node| node.peer.node).collect()
-}
-
-/// Waits until this node knows who serves which keys. Where there are several crews it is its own replicas that say so.
-pub async fn until_keys_are_known(place: &Place, store: &Store) {
-    let are_known = || store.ranges().over(&[], &[]).is_some();
-    if are_known() || others(place).await.iter().all(|other| other.crews <= 1) {
-        return;
-    }
-    tracing::info!("ranges are led apart: this node takes clients when it has replicas of all");
-    while !are_known() && !place.is_leaving() {
-        sleep(FILLING_PAUSE).await;
-    }
 }
 
 /// The nodes that can be talked to.

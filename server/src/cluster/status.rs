@@ -61,7 +61,7 @@ pub async fn of_this(place: &Place) -> NodeStatus {
         sessions: place.clients.count() as u64,
         captains,
         loads,
-        crews: store.map_or(0, |store| store.ranges().captains().len() as u64),
+        crews: store.map_or(0, |store| store.known().captains().len() as u64),
     }
 }
 

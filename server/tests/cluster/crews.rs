@@ -334,7 +334,8 @@ async fn votes_move_in_all_crews_when_nodes_come_die_and_leave() {
     join(&mut cluster, root.path(), "z=c");
     let new = cluster.nodes[3].connect().await;
     assert_eq!(number(&new, "SELECT count(*) FROM accounts").await, 30);
-    cluster.until(|rows| roles(rows) == ["voter", "voter", "learner", "voter"]);
+    // The two that are close to one another share a vote in each crew.
+    cluster.until(|rows| [0, 3].iter().all(|at| rows[*at].replica == "voter"));
     let table = cluster.nodes[0].ask(&["node", "status"]).unwrap();
     assert!(table.trim_end().ends_with("z=c"), "{table}");
     tellers.go_on().await;
@@ -343,14 +344,55 @@ async fn votes_move_in_all_crews_when_nodes_come_die_and_leave() {
     cluster.until(|rows| roles(rows) == ["voter", "-", "voter", "voter"]);
     tellers.go_on().await;
 
-    join(&mut cluster, root.path(), "z=b");
     for (range, ..) in &ranges(&new, "accounts").await[1..] {
         new.batch_execute(&format!("ALTER RANGE {range} RELOCATE LEASE TO 3")).await.unwrap();
     }
+    join(&mut cluster, root.path(), "z=b");
     let (success, said, error) =
         run(&["node", "decommission", "--host", &cluster.nodes[0].rpc_address(), "3"]);
     assert!(success && said.contains("node 3: decommissioned"), "{said}{error}");
     assert!(cluster.nodes[2].ends());
     cluster.until(|rows| roles(rows) == ["voter", "-", "-", "voter", "voter"]);
+    tellers.end(&cluster.nodes[4]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn five_nodes_share_the_crews_and_each_serves_all_rows() {
+    let root = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_of(root.path(), &["z=a"; 3]);
+    let client = open_bank(&cluster.nodes[0]).await;
+    let tellers = Tellers::begin(&[&cluster.nodes[0]]).await;
+    for _ in 0..2 {
+        join(&mut cluster, root.path(), "z=a");
+    }
+    // The nodes of the two crews that are not the catalog's.
+    let seated = async |wanted: fn(&[String]) -> bool| {
+        let begun = Instant::now();
+        loop {
+            let rows = client.query("SHOW RANGES FROM TABLE accounts", &[]).await.unwrap();
+            let seats: Vec<String> = rows[1..].iter().map(|row| row.get("replicas")).collect();
+            if seats.iter().all(|nodes| nodes.split(',').count() == 3) && wanted(&seats) {
+                return;
+            }
+            assert!(begun.elapsed() < Duration::from_secs(40), "{seats:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    seated(|seats| "12345".chars().all(|node| seats.concat().contains(node))).await;
+    let mut lacking = 0;
+    for node in &cluster.nodes {
+        let client = node.connect().await;
+        assert_eq!(number(&client, "SELECT count(*) FROM accounts").await, 30);
+        let past = "SELECT sum(balance) FROM accounts AS OF SYSTEM TIME '-10ms'";
+        assert_eq!(number(&client, past).await, 3_000);
+        assert_eq!(holders(&client).await, [1, 2, 3]);
+        lacking +=
+            usize::from(number(&client, "SELECT count(DISTINCT crew) FROM cairn_internal.ranges").await < 3);
+    }
+    assert!(lacking >= 3, "only {lacking} nodes lack a crew");
+
+    cluster.nodes[1].kill();
+    tellers.go_on().await;
+    seated(|seats| !seats.concat().contains('2')).await;
     tellers.end(&cluster.nodes[4]).await;
 }

@@ -24,6 +24,7 @@ use cairn_kv::seam::{Clock, Runtime};
 use cairn_kv::sim::{Digest, Link, SimRng, Timeline};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{RangeId, SnapshotConfig, Store, StoreConfig};
+use cairn_server::cluster::placement::VOTERS;
 use cairn_server::layers;
 use cairn_txn::{CancelToken, DbConfig, Sizing};
 
@@ -114,7 +115,7 @@ pub enum Plant {
 pub struct Plan {
     /// What everything is drawn from.
     pub seed: u64,
-    /// Nodes that found the cluster.
+    /// Nodes that found the cluster; where ranges are led apart three do, and the others join at once.
     pub nodes: usize,
     /// Nodes that join it. With some, nodes leave and die, and are replaced.
     pub spares: usize,
@@ -192,6 +193,8 @@ pub struct Report {
     pub merges: u64,
     /// Looks at the past that followers served.
     pub follower_reads: u64,
+    /// Acknowledged writing transactions while some node that served SQL lacked the replicas of a crew.
+    pub commits_while_spread: u64,
     /// Commits over crews, and what befell them.
     pub over_crews: Tally,
     /// From the last coordinator's death until nothing was left of any transaction, virtual milliseconds.
@@ -239,6 +242,7 @@ pub fn run(plan: &Plan) -> Report {
         leases: 0,
         merges: 0,
         follower_reads: 0,
+        commits_while_spread: 0,
         over_crews: Tally::default(),
         cleared_ms: 0,
         virtual_time: Duration::ZERO,
@@ -259,18 +263,22 @@ pub fn shrink(plan: &Plan, events: &[Event], tries: usize) -> Vec<Event> {
 
 fn run_here(plan: &Plan) -> Report {
     let (store, mut db) = configs(plan.plant);
+    // As in a real cluster of so many, each crew is on three of them.
+    let founders = if plan.apart { plan.nodes.min(VOTERS) } else { plan.nodes };
+    let joining = plan.nodes + plan.spares - founders;
     // Where nodes are replaced it has not been tried.
-    db.reads_near = plan.spares == 0;
+    db.reads_near = joining == 0;
     db.parallel_commit = plan.parallel_commit;
     let sizing = Sizing { max_bytes: 2 << 10, look_every: Duration::from_millis(50), ..Sizing::default() };
     let sizing = if plan.apart { Sizing { crew_bytes: 8 << 10, ..sizing } } else { sizing };
     db.sizing = plan.resizes.then_some(sizing);
-    let world = Arc::new(World::new(plan.seed, plan.nodes, plan.spares, store, db, plan.timeline));
+    let world = Arc::new(World::new(plan.seed, founders, joining, store, db, plan.timeline));
     let run = Run {
         recorder: Arc::new(Recorder::new(|| true)),
         stop: Arc::new(AtomicBool::new(false)),
         clients: Arc::new(AtomicU64::new(plan.clients.len() as u64)),
         follower_reads: AtomicU64::new(0),
+        commits_while_spread: AtomicU64::new(0),
         leases: AtomicU64::new(0),
         merges: AtomicU64::new(0),
         cleared_ms: AtomicU64::new(0),
@@ -293,6 +301,7 @@ fn run_here(plan: &Plan) -> Report {
         leases: run.leases.load(Ordering::SeqCst),
         merges: run.merges.load(Ordering::SeqCst),
         follower_reads: run.follower_reads.load(Ordering::SeqCst),
+        commits_while_spread: run.commits_while_spread.load(Ordering::SeqCst),
         over_crews: world.ambush.tally(),
         cleared_ms: run.cleared_ms.load(Ordering::SeqCst),
         virtual_time: Duration::from_nanos(world.outside.clock.now_nanos()),
@@ -404,6 +413,7 @@ struct Run<'a> {
     /// Clients at work.
     clients: Arc<AtomicU64>,
     follower_reads: AtomicU64,
+    commits_while_spread: AtomicU64,
     leases: AtomicU64,
     merges: AtomicU64,
     cleared_ms: AtomicU64,
@@ -490,11 +500,15 @@ impl Run<'_> {
         let mut leases: BTreeMap<RangeId, u64> = BTreeMap::new();
         let (mut compared, mut ranges) = (0, BTreeSet::new());
         loop {
+            let commits = self.recorder.commits();
             world.sleep(3).await;
+            if self.plan.apart && world.replaces() && self.nodes().any(|node| world.lacks_crews(node)) {
+                self.commits_while_spread.fetch_add(self.recorder.commits() - commits, Ordering::SeqCst);
+            }
             if let Some(store) = world.serving().first().and_then(|(node, _)| world.store(*node)) {
-                let now = store.ranges();
+                let now = store.known();
                 ranges.extend(now.iter().map(|range| range.range));
-                self.merges.store((ranges.len() - now.iter().len()) as u64, Ordering::SeqCst);
+                self.merges.store(ranges.len().saturating_sub(now.iter().len()) as u64, Ordering::SeqCst);
             }
             for captain in world.captains() {
                 let serving = world.serving_for(captain);
@@ -562,9 +576,11 @@ impl Run<'_> {
     }
 
     /// Whether all replicas have come to the same end, given what each has applied.
-    fn is_at_rest(applied: &BTreeMap<RangeId, Vec<u64>>) -> bool {
-        let nodes = applied.get(&FIRST_RANGE).map_or(0, Vec::len);
-        nodes > 0 && applied.values().all(|of| of.len() == nodes && of.iter().all(|index| *index == of[0]))
+    fn is_at_rest(&self, applied: &BTreeMap<RangeId, Vec<u64>>) -> bool {
+        let has_ended = |(range, of): (&RangeId, &Vec<u64>)| {
+            self.world.replicas_of(*range) == Some(of.len()) && of.iter().all(|index| *index == of[0])
+        };
+        applied.contains_key(&FIRST_RANGE) && applied.iter().all(has_ended)
     }
 
     /// Brings the misfortunes, and takes them back when their time is over.
@@ -675,7 +691,7 @@ impl Run<'_> {
             }
             Misfortune::Split(key) => {
                 if let Some(layers) =
-                    world.layers(node).filter(|of| of.store.ranges().iter().len() < MOST_RANGES)
+                    world.layers(node).filter(|of| of.store.known().iter().len() < MOST_RANGES)
                     && let Some(at) = nth_key(&layers.store, key)
                 {
                     // It fails where the leaseholder is not reached.
@@ -685,7 +701,7 @@ impl Run<'_> {
             }
             Misfortune::SplitApart(key) => {
                 if let Some(layers) =
-                    world.layers(node).filter(|of| of.store.ranges().captains().len() < MOST_CREWS)
+                    world.layers(node).filter(|of| of.store.known().captains().len() < MOST_CREWS)
                     && let Some(at) = nth_key(&layers.store, key)
                 {
                     world.outside.trace.note("nemesis", || format!("split apart {}", at.escape_ascii()));
@@ -893,7 +909,7 @@ impl Run<'_> {
             let clients = self.clients.load(Ordering::SeqCst);
             if clients == 0 && self.is_whole() {
                 indexes = self.compare()?;
-                if Self::is_at_rest(&indexes) {
+                if self.is_at_rest(&indexes) {
                     break;
                 }
             }

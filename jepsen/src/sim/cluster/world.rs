@@ -255,17 +255,37 @@ impl World {
         if !self.replaces() {
             return None;
         }
-        let serving = self.serving().first().and_then(|(node, _)| self.store(*node));
-        let Some(store) = serving else { return Some(format!("nobody serves{}", self.who_leads())) };
         let living = (0..self.machines.len()).filter(|node| !self.is_dead(*node)).count();
         let is_mended = |range: &RangeDescriptor| {
             let voters = range.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count();
             let dead = range.replicas.iter().any(|replica| self.is_dead(replica.store as usize - 1));
-            voters == self.voters() && range.replicas.len() == living && !dead
+            let replicas = if range.captain() == FIRST_RANGE { living } else { self.voters() };
+            voters == self.voters() && range.replicas.len() == replicas && !dead
         };
-        let ranges = store.ranges();
-        let unmended = ranges.iter().find(|range| !is_mended(range))?;
-        Some(format!("range {} with {living} nodes alive{}", unmended.range, self.who_leads()))
+        self.captains().into_iter().find_map(|captain| {
+            let Some(store) = self.leaseholder(captain).and_then(|node| self.store(node)) else {
+                return Some(format!("nobody serves for range {captain}{}", self.who_leads()));
+            };
+            let ranges = store.ranges();
+            let unmended = ranges.iter().find(|range| range.captain() == captain && !is_mended(range))?;
+            Some(format!("range {} with {living} nodes alive{}", unmended.range, self.who_leads()))
+        })
+    }
+
+    /// How many replicas a range is to have, as the node that serves it knows; none: nobody does.
+    pub fn replicas_of(&self, range: RangeId) -> Option<usize> {
+        self.captains().into_iter().find_map(|captain| {
+            let found = self.store(self.leaseholder(captain)?)?.descriptor(range)?;
+            (found.captain() == captain).then_some(found.replicas.len())
+        })
+    }
+
+    /// Whether the node serves SQL, and lacks the replicas of some crew beside those of the first one.
+    pub fn lacks_crews(&self, node: usize) -> bool {
+        let ranges = self.layers(node).map(|layers| layers.store.ranges());
+        ranges.is_some_and(|ranges| {
+            ranges.get(FIRST_RANGE).is_some() && self.captains().len() > ranges.captains().len()
+        })
     }
 
     /// Who leads which ranges and who has replicas of them, as each node knows.
@@ -477,7 +497,7 @@ impl Content {
 /// What the binary does about replicas, and an operator who decommissions nodes where the lease is.
 async fn keep(world: Weak<World>, db: Arc<Db>) {
     let store = Arc::clone(db.store());
-    let mut keeper = Keeper::new(Arc::clone(&store), REPLACE_AFTER);
+    let mut keeper = Keeper::new(Arc::clone(&db), REPLACE_AFTER);
     let mut members = Vec::new();
     loop {
         store.env().runtime.sleep(Duration::from_millis(LOOK_MS)).await;

@@ -1,0 +1,313 @@
+//! Which nodes have the replicas of a crew, where there are more nodes than a crew has voters.
+//!
+//! The first crew, with the catalog, is on every node ([`super::placement`]). Each other one has its voters and no further replicas, so that
+//! a cluster holds more than one node could. A vote goes from one node to another by an *exchange*: who comes gets a replica without a
+//! vote, takes the vote in one joint change when it has caught up, and then who goes loses its replica. So there are never fewer copies on the way.
+//!
+//! An exchange is made for one of three reasons, in this order:
+//!
+//! 1. a voter has been away for too long, or is to leave;
+//! 2. it makes the voters strictly farther apart, by their localities;
+//! 3. it leaves them as far apart, and who goes has two votes more than who comes, at least. Nobody loses a lease for that.
+//!
+//! None undoes what an earlier reason has brought about, and with each of the third kind the sum of the squares of the nodes' votes
+//! falls: so it comes to rest, in whatever order they are made. Every leaseholder finds the same exchanges for all crews, and makes those of
+//! its own: so not all turn to the same empty node.
+//!
+//! A crew that is to become a part of another one goes to that one's nodes first, by the same exchanges.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use cairn_kv::seam::NodeId;
+use cairn_raft::command::ReplicaRole;
+use cairn_raft::{RangeId, ReplicaProgress};
+
+use super::placement::{Nodes, Steps, VOTERS, is_calm};
+
+/// Where a crew has its replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seats {
+    /// The range whose lease stands for it.
+    pub captain: RangeId,
+    /// The nodes that vote, or are about to.
+    pub voters: Vec<NodeId>,
+    /// The others that have replicas.
+    pub learners: Vec<NodeId>,
+    /// Who has the lease, as far as is known.
+    pub leader: Option<NodeId>,
+}
+
+/// A vote that is to be another node's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Exchange {
+    /// Who has it.
+    pub goes: NodeId,
+    /// Who gets it.
+    pub comes: NodeId,
+}
+
+impl Exchange {
+    /// What becomes of some voters by it.
+    fn of(self, voters: &[NodeId]) -> Vec<NodeId> {
+        voters.iter().map(|node| if *node == self.goes { self.comes } else { *node }).collect()
+    }
+}
+
+/// How many votes each node has.
+#[derive(Clone, Default)]
+struct Votes(BTreeMap<NodeId, usize>);
+
+impl Votes {
+    fn of(&self, node: NodeId) -> usize {
+        self.0.get(&node).copied().unwrap_or(0)
+    }
+
+    fn are_evened_by(&self, exchange: Exchange) -> bool {
+        self.of(exchange.goes) > self.of(exchange.comes) + 1
+    }
+}
+
+impl Nodes<'_> {
+    /// Whether more nodes stay than a crew needs.
+    pub fn are_many(&self) -> bool {
+        self.members.iter().filter(|peer| !peer.is_leaving).count() > VOTERS
+    }
+
+    /// The next exchange of each crew that should make one, by captain.
+    pub fn exchanges(&self, crews: &[Seats]) -> BTreeMap<RangeId, Exchange> {
+        let mut now = Votes::default();
+        for node in crews.iter().flat_map(|crew| &crew.voters) {
+            *now.0.entry(*node).or_default() += 1;
+        }
+        // Those first that have begun to copy.
+        let mut crews: Vec<&Seats> = crews.iter().collect();
+        crews.sort_by_key(|crew| (crew.learners.is_empty(), crew.captain));
+        let (mut planned, mut exchanges) = (now.clone(), BTreeMap::new());
+        for crew in crews {
+            if let Some(exchange) = self.exchange(crew, &now, &planned) {
+                planned.0.entry(exchange.goes).and_modify(|votes| *votes -= 1);
+                *planned.0.entry(exchange.comes).or_default() += 1;
+                exchanges.insert(crew.captain, exchange);
+            }
+        }
+        exchanges
+    }
+
+    /// That of one crew. Votes are `planned` to be otherwise than `now` by exchanges of others, which may take long.
+    fn exchange(&self, crew: &Seats, now: &Votes, planned: &Votes) -> Option<Exchange> {
+        let voters = &crew.voters;
+        // Who still answers keeps its vote for longer.
+        let unwanted = voters.iter().filter(|node| self.is_unwanted(**node));
+        let unwanted = unwanted.copied().min_by_key(|node| !self.absences.is_away(*node));
+        if unwanted.is_none() && !voters.iter().all(|node| self.is_heir(*node)) {
+            // While one is missed, the others are needed where they are.
+            return None;
+        }
+        let spares = self.members.iter().map(|peer| peer.node);
+        let spares = spares.filter(|node| self.is_heir(*node) && !voters.contains(node));
+        let all = spares.flat_map(|comes| voters.iter().map(move |&goes| Exchange { goes, comes }));
+        let present = self.closeness(voters);
+        let ranked = all.filter_map(|exchange| {
+            let Exchange { goes, comes } = exchange;
+            let (closeness, leads) = (self.closeness(&exchange.of(voters)), crew.leader == Some(goes));
+            let evens = !leads && now.are_evened_by(exchange) && planned.are_evened_by(exchange);
+            let is_due = match unwanted {
+                Some(unwanted) => goes == unwanted,
+                None => closeness < present || closeness == present && evens,
+            };
+            let has_to_copy = !crew.learners.contains(&comes);
+            let votes = (planned.of(comes), Reverse(planned.of(goes)));
+            is_due.then_some((closeness, has_to_copy, leads, votes, exchange))
+        });
+        ranked.min().map(|(.., exchange)| exchange)
+    }
+
+    /// What is to be done now for a crew with these replicas, which is to make `exchange` next.
+    pub fn steps_of(&self, exchange: Option<Exchange>, replicas: &[ReplicaProgress]) -> Steps {
+        if !is_calm(replicas) {
+            return Steps::default();
+        }
+        let of_role = |role| replicas.iter().filter(move |replica| replica.role == role);
+        let voters: Vec<NodeId> = of_role(ReplicaRole::Voter).map(|replica| replica.store).collect();
+        let are_well = of_role(ReplicaRole::Voter).all(|replica| self.is_ready(replica));
+        let mut steps = Steps { removed: self.to_be_removed(replicas), ..Steps::default() };
+        match exchange {
+            Some(exchange) => match replicas.iter().find(|replica| replica.store == exchange.comes) {
+                None => steps.added.push(exchange.comes),
+                Some(comes) => {
+                    let may = comes.role == ReplicaRole::Learner
+                        && self.is_ready(comes)
+                        && (are_well || self.is_unwanted(exchange.goes));
+                    steps.voters = may.then(|| exchange.of(&voters));
+                }
+            },
+            // Until then one of them may be needed, and need not be made again.
+            None if are_well => {
+                steps.removed = of_role(ReplicaRole::Learner).map(|replica| replica.store).collect();
+            }
+            None => {}
+        }
+        steps
+    }
+
+    /// What is to be done now for a crew with these replicas, which is to have them as `other` has.
+    pub fn steps_towards(&self, other: &Seats, leader: NodeId, replicas: &[ReplicaProgress]) -> Steps {
+        let role = |node: NodeId| replicas.iter().find(|replica| replica.store == node).map(|of| of.role);
+        let votes = |node: &NodeId| role(*node) == Some(ReplicaRole::Voter);
+        let all = replicas.iter().map(|replica| replica.store);
+        let goers = all.clone().filter(|node| votes(node) && !other.voters.contains(node));
+        let goes = goers.min_by_key(|node| (!self.is_unwanted(*node), *node == leader));
+        let comes = other.voters.iter().copied().find(|node| !votes(node));
+        if let Some((goes, comes)) = goes.zip(comes) {
+            return self.steps_of(Some(Exchange { goes, comes }), replicas);
+        }
+        if !is_calm(replicas) {
+            return Steps::default();
+        }
+        let added = other.learners.iter().copied().filter(|node| role(*node).is_none());
+        let removed = all.filter(|node| !votes(node) && !other.learners.contains(node));
+        Steps { added: added.collect(), removed: removed.collect(), voters: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use cairn_kv::sim::SimRng;
+
+    use super::super::message::Peer;
+    use super::super::placement::Absences;
+    use super::*;
+
+    /// Nodes 1 to `count`, in so many zones.
+    fn members(count: NodeId, zones: NodeId) -> Vec<Peer> {
+        let peer = |node| Peer { node, locality: format!("zone={}", node % zones), ..Peer::default() };
+        (1..=count).map(peer).collect()
+    }
+
+    fn absences(count: NodeId, dead: &[NodeId]) -> Absences {
+        let mut absences = Absences::new(Duration::from_secs(1));
+        for second in 0..3 {
+            absences.look(
+                second * 1_000_000_000,
+                true,
+                (1..=count).map(|node| (node, !dead.contains(&node))),
+            );
+        }
+        absences
+    }
+
+    /// As they are born of a crew that is on the first so many nodes.
+    fn born(crews: u64, nodes: NodeId) -> Vec<Seats> {
+        let (voters, learners) = (vec![1, 2, 3], Vec::from_iter(4..=nodes));
+        let crew = Seats { captain: 0, voters, learners, leader: None };
+        (0..crews).map(|captain| Seats { captain, ..crew.clone() }).collect()
+    }
+
+    /// Has crews take their steps, in any order and with replicas that are behind now and then, until none has any. Returns how many votes
+    /// have moved.
+    fn settle(nodes: &Nodes<'_>, crews: &mut [Seats], dead: &[NodeId], rng: &SimRng) -> usize {
+        let steps = |crews: &[Seats], at: usize, lags: bool| {
+            let replica = |store: NodeId, role| ReplicaProgress {
+                store,
+                replica: store,
+                role,
+                matched: 0,
+                is_close: !(dead.contains(&store) || lags && rng.one_in(4)),
+                needs_snapshot: false,
+                silent: Some(Duration::ZERO),
+            };
+            let voters = crews[at].voters.iter().map(|node| replica(*node, ReplicaRole::Voter));
+            let learners = crews[at].learners.iter().map(|node| replica(*node, ReplicaRole::Learner));
+            let replicas: Vec<ReplicaProgress> = voters.chain(learners).collect();
+            (nodes.steps_of(nodes.exchanges(crews).remove(&crews[at].captain), &replicas), replicas)
+        };
+        let mut moved = 0;
+        for _ in 0..40 {
+            if (0..crews.len()).all(|at| steps(crews, at, false).0 == Steps::default()) {
+                return moved;
+            }
+            for _ in 0..3 * crews.len() {
+                let at = rng.below(crews.len() as u64) as usize;
+                let (Steps { added, removed, voters }, replicas) = steps(crews, at, true);
+                let crew = &mut crews[at];
+                assert!(
+                    removed.iter().all(|node| crew.learners.contains(node)),
+                    "{crew:?} loses {removed:?}"
+                );
+                crew.learners.retain(|node| !removed.contains(node));
+                crew.learners.extend(added);
+                let Some(voters) = voters else { continue };
+                let new: Vec<_> = replicas.iter().filter(|of| !crew.voters.contains(&of.store)).collect();
+                let new: Vec<_> = new.into_iter().filter(|of| voters.contains(&of.store)).collect();
+                assert!(voters.len() == VOTERS && new.len() == 1 && new[0].is_close, "{crew:?}: {voters:?}");
+                crew.learners.append(&mut crew.voters);
+                crew.learners.retain(|node| !voters.contains(node));
+                crew.voters = voters;
+                moved += 1;
+            }
+        }
+        panic!("{crews:?} do not come to rest");
+    }
+
+    fn votes(crews: &[Seats], node: NodeId) -> usize {
+        crews.iter().filter(|crew| crew.voters.contains(&node)).count()
+    }
+
+    #[test]
+    fn replicas_come_to_rest_evenly_and_far_apart_whoever_comes_dies_or_leaves() {
+        for seed in 0..60 {
+            let rng = SimRng::stream(seed, "seats");
+            let (count, zones) = (rng.between(5, 9), *rng.choose(&[1, 3]));
+            let mut crews = born(rng.between(1, 12), rng.between(3, count));
+            let (mut members, mut dead) = (members(count, zones), Vec::new());
+            for gone in [None, Some(rng.between(1, count))] {
+                match gone {
+                    Some(node) if rng.one_in(2) => dead.push(node),
+                    Some(node) => members[node as usize - 1].is_leaving = true,
+                    None => {}
+                }
+                let nodes = Nodes { members: &members, absences: &absences(count, &dead) };
+                let moved = settle(&nodes, &mut crews, &dead, &rng);
+                assert!(moved <= VOTERS * crews.len(), "seed {seed}: {moved} votes have moved");
+                let staying: Vec<NodeId> = (1..=count).filter(|node| Some(*node) != gone).collect();
+                let zones_of =
+                    |of: &[NodeId]| (0..zones).filter(|z| of.iter().any(|n| n % zones == *z)).count();
+                for crew in &crews {
+                    let stay = crew.voters.iter().all(|node| staying.contains(node));
+                    assert!(stay && crew.learners.is_empty(), "seed {seed}: {crew:?}");
+                    assert_eq!(zones_of(&crew.voters), zones_of(&staying), "seed {seed}: {crew:?}");
+                }
+                for one in &staying {
+                    let mut neighbors = staying.iter().filter(|other| *other % zones == one % zones);
+                    let is_even = neighbors.all(|other| votes(&crews, *one) <= votes(&crews, *other) + 1);
+                    assert!(is_even, "seed {seed}: node {one} has too many of {crews:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_that_comes_gets_its_share_and_no_lease_moves_for_it() {
+        let (members, absences) = (members(4, 1), absences(4, &[]));
+        let mut crews = born(8, 3);
+        crews.iter_mut().for_each(|crew| crew.leader = Some(1 + crew.captain % 3));
+        let nodes = Nodes { members: &members, absences: &absences };
+        let moved = settle(&nodes, &mut crews, &[], &SimRng::stream(0, "seats"));
+        assert!(moved <= crews.len(), "{moved} votes have moved");
+        assert_eq!([1, 2, 3, 4].map(|node| votes(&crews, node)), [6; 4]);
+        assert!(crews.iter().all(|crew| crew.voters.contains(&(1 + crew.captain % 3))), "{crews:?}");
+    }
+
+    #[test]
+    fn nothing_moves_or_goes_while_a_voter_is_missed() {
+        let (members, mut absences) = (members(5, 1), Absences::new(Duration::from_secs(300)));
+        absences.look(0, true, (1..=5).map(|node| (node, node != 2)));
+        let mut crews = born(4, 5);
+        let nodes = Nodes { members: &members, absences: &absences };
+        settle(&nodes, &mut crews, &[2], &SimRng::stream(0, "seats"));
+        assert_eq!(crews, born(4, 5));
+    }
+}
