@@ -113,7 +113,7 @@ SELECT count(*) FROM seats WHERE taken;
 SAVEPOINT s;
 
 --! session other
-UPDATE seats SET taken = true WHERE id = (SELECT min(id) FROM seats WHERE NOT taken);
+UPDATE seats SET taken = true WHERE NOT taken;
 
 --! session main
 INSERT INTO seats VALUES (3, true);
