@@ -140,16 +140,15 @@ impl Ddl<'_> {
         mut new: TableDesc,
         values: &NewValues,
     ) -> Result<Arc<TableDesc>> {
-        if new.is_partitioned() {
-            return self.put(new).await;
-        }
-        for position in 0..new.indexes.len() {
-            self.renew_index(&mut new, position).await?;
-        }
-        let positions: Vec<usize> = (0..new.indexes.len()).collect();
-        self.build(old, &new, &positions, values).await?;
-        for index in &old.indexes {
-            self.drop_index_data(index.id).await?;
+        if !new.is_partitioned() {
+            for position in 0..new.indexes.len() {
+                self.renew_index(&mut new, position).await?;
+            }
+            let positions: Vec<usize> = (0..new.indexes.len()).collect();
+            self.build(old, &new, &positions, values).await?;
+            for index in &old.indexes {
+                self.drop_index_data(index.id).await?;
+            }
         }
         // From now on every row holds all columns.
         new.columns.iter_mut().for_each(|column| column.missing = None);
