@@ -9,7 +9,7 @@ use super::Context;
 use super::access::AccessPlan;
 use super::triggers::check_unmodified;
 use super::writer::{TableWriter, WriteState};
-use crate::catalog::Oid;
+use crate::catalog::{Oid, TableDesc};
 use crate::expr::EvalContext;
 use crate::plan::family::{Family, Member, Part, Partitions};
 use crate::plan::physical::{Access, Choice};
@@ -125,11 +125,18 @@ impl Members {
 impl TableWriter {
     /// Where a new row of the table that a statement names goes: itself, or one of its partitions by its place among the members.
     pub fn place(&self, row: &[Datum], eval: &EvalContext) -> Result<Option<usize>> {
+        self.place_from(None, row, eval)
+    }
+
+    /// The same of a row that may be in a member already. Foreign keys change those of a partition that is leaving, where they stay.
+    fn place_from(&self, from: Option<usize>, row: &[Datum], eval: &EvalContext) -> Result<Option<usize>> {
         match &self.members {
             Some(members) if members.family.partitions.is_some() => {
-                let place =
-                    members.family.member_for(row, eval, &|part| members.rules.detached.contains(&part.id));
-                place.map(Some).map_err(|error| self.discreet(error))
+                let is_gone = |part: &TableDesc| {
+                    members.rules.detached.contains(&part.id)
+                        && from.is_none_or(|from| !members.family.members_in(&[part.id]).contains(&from))
+                };
+                members.family.member_for(row, eval, &is_gone).map(Some).map_err(|error| self.discreet(error))
             }
             _ => Ok(None),
         }
@@ -165,7 +172,7 @@ impl TableWriter {
     /// Where a row of the member at `place` belongs by now, if that is elsewhere.
     pub fn moves(&self, place: Option<usize>, row: &[Datum], eval: &EvalContext) -> Result<Option<usize>> {
         let Some(member) = self.member(place) else { return Ok(None) };
-        Ok(self.place(&member.seen_row(row), eval)?.filter(|other| Some(*other) != place))
+        Ok(self.place_from(place, &member.seen_row(row), eval)?.filter(|other| Some(*other) != place))
     }
 
     /// Fails where triggers that come before a new row have made one of another partition of it.
