@@ -285,6 +285,7 @@ impl Ddl<'_> {
     async fn put(&mut self, table: TableDesc) -> Result<Arc<TableDesc>> {
         let catalog = self.catalog();
         let mut above = catalog.ancestors(&table);
+        temporary::check_heirs(&catalog, &table, &above)?;
         above.extend(catalog.get(table.id).into_iter().flat_map(|old| catalog.ancestors(old)));
         above.sort_unstable();
         above.dedup();

@@ -78,6 +78,21 @@ impl SchemaChanges {
     }
 }
 
+/// Fails where rows that go at each commit would be some of a permanent table `above` this one: each commit would change that,
+/// and so wait for all who use it, and keep them waiting.
+pub(super) fn check_heirs(catalog: &Catalog, table: &TableDesc, above: &[Oid]) -> Result<()> {
+    let is_permanent = |id: &Oid| catalog.get(*id).is_some_and(|parent| !parent.is_temporary());
+    if !table.is_temporary() || !above.iter().any(is_permanent) {
+        return Ok(());
+    }
+    let is_emptied = |table: &TableDesc| table.on_commit == OnCommit::DeleteRows;
+    let below = catalog.descendants(table.id);
+    if is_emptied(table) || below.iter().filter_map(|id| catalog.get(*id)).any(|child| is_emptied(child)) {
+        return Err(SqlError::unsupported("ON COMMIT DELETE ROWS of a table that inherits from a permanent one"));
+    }
+    Ok(())
+}
+
 impl Ddl<'_> {
     /// The schema in which something is created that may be temporary.
     pub(super) fn schema_of_new(&self, name: &ObjectName, temporary: bool) -> Result<Oid> {
