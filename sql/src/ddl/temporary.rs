@@ -88,7 +88,9 @@ pub(super) fn check_heirs(catalog: &Catalog, table: &TableDesc, above: &[Oid]) -
     let is_emptied = |table: &TableDesc| table.on_commit == OnCommit::DeleteRows;
     let below = catalog.descendants(table.id);
     if is_emptied(table) || below.iter().filter_map(|id| catalog.get(*id)).any(|child| is_emptied(child)) {
-        return Err(SqlError::unsupported("ON COMMIT DELETE ROWS of a table that inherits from a permanent one"));
+        return Err(SqlError::unsupported(
+            "ON COMMIT DELETE ROWS of a table that inherits from a permanent one",
+        ));
     }
     Ok(())
 }
