@@ -8,11 +8,11 @@
 
 use std::time::Duration;
 
-use cairn_txn::TxnError;
+use cairn_txn::{LockStrength, TxnError};
 
 use super::{ResultSink, Session};
 use crate::ast::{AlterAction, AlterTable};
-use crate::catalog::Oid;
+use crate::catalog::{Catalog, Oid};
 use crate::ddl::{Unfilled, online};
 use crate::plan::Utility;
 use crate::{Result, SqlError, SqlState};
@@ -33,6 +33,8 @@ enum Step<'a> {
     Change(&'a Utility),
     /// An index is used that was filled.
     Complete(&'a Unfilled),
+    /// Those are waited for who use a table.
+    Outlast(Oid),
     /// A partition that is leaving is taken out of its parent.
     Detach(Oid),
 }
@@ -56,6 +58,12 @@ pub(super) fn detaches_aside(alter: &AlterTable) -> bool {
         .any(|action| matches!(action, AlterAction::DetachPartition { concurrently: true, .. }))
 }
 
+/// Tables whose foreign keys refer to one that a partition is of.
+fn referring(catalog: &Catalog, partition: Oid) -> Vec<Oid> {
+    let above = catalog.get(partition).map_or_else(Vec::new, |partition| catalog.ancestors(partition));
+    above.into_iter().filter_map(|id| catalog.get(id)).flat_map(|table| table.referenced_by.clone()).collect()
+}
+
 impl Session {
     /// Such a schema change, in transactions of its own.
     pub(super) async fn change_aside(
@@ -66,6 +74,12 @@ impl Session {
         let tag = self.step_aside(Step::Change(utility), sink).await?;
         if let Some(partition) = self.txn.as_deref().and_then(|txn| txn.changes.detaching) {
             self.commit().await?;
+            // Who uses a table that refers to the parent would find that changed behind its snapshot. They are waited for while
+            // nothing else is locked, which they may want next.
+            for table in referring(&self.present(), partition) {
+                self.step_aside(Step::Outlast(table), sink).await?;
+                self.rollback().await;
+            }
             self.step_aside(Step::Detach(partition), sink).await?;
         }
         let unfilled = self.txn.as_deref().map_or_else(Vec::new, |txn| txn.changes.unfilled.clone());
@@ -91,6 +105,9 @@ impl Session {
             let outcome = match step {
                 Step::Change(utility) => self.change_schema(utility, sink).await,
                 Step::Complete(filled) => self.complete_index(filled).await,
+                Step::Outlast(table) => {
+                    txn.lock_relation(table, LockStrength::SchemaChange).await.map(|()| String::new())
+                }
                 Step::Detach(partition) => self.complete_detach(partition).await,
             };
             let waited = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(start));

@@ -93,13 +93,11 @@ BEGIN;
 SELECT * FROM readers;
 
 --! session detaching
---! differs: who reads a table that refers to it is not waited for
 ALTER TABLE logs DETACH PARTITION summer CONCURRENTLY;
 
 --! session earlier
 COMMIT;
 
---! differs: it is through
 ALTER TABLE logs DETACH PARTITION summer FINALIZE;
 
 SELECT count(*) FROM pg_inherits WHERE inhparent = 'logs'::regclass;
