@@ -23,6 +23,7 @@ const FORMAT: u8 = b'f';
 const IDENT: u8 = b'i';
 const RANGE_STATE: u8 = b'a';
 const RANGE_DESCRIPTOR: u8 = b'd';
+const REMOVED_REPLICA: u8 = b'g';
 const THRESHOLDS: u8 = b't';
 const TXN_RECORD: u8 = b'r';
 const COMMIT_MARKER: u8 = b'm';
@@ -82,6 +83,16 @@ pub fn range_descriptor(start: &[u8]) -> Bytes {
 /// Prefix of all range descriptors.
 pub fn range_descriptors() -> Bytes {
     Bytes::from_static(&[LAYOUT, RANGE_DESCRIPTOR])
+}
+
+/// Key of what a store remembers of the last replica of a range that was removed from it; the value is the Raft layer's.
+pub fn removed_replica(range: u64) -> Bytes {
+    keyed(REMOVED_REPLICA, &range.to_be_bytes())
+}
+
+/// Prefix of all keys made by [`removed_replica`].
+pub fn removed_replicas() -> Bytes {
+    Bytes::from_static(&[LAYOUT, REMOVED_REPLICA])
 }
 
 /// Key of the thresholds of the range that starts at `start` (the first range: empty).

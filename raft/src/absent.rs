@@ -1,11 +1,14 @@
-//! How a store votes in a range of which it has no replica yet.
+//! What a store does in a range of which it has no replica.
+//!
+//! **A replica that was removed never comes back.** It would have forgotten what it acknowledged and voted for, and make a quorum with
+//! whoever has been cut off since before. So the store remembers it ([`RemovedReplica`]), flushed before anything of it goes: nobody is answered in
+//! its name, and no snapshot is taken that is meant for it, or has some of its keys in an earlier generation, from which a split would make it again.
 //!
 //! A store that has missed a split, and has gone over to a snapshot of the left part, is a voter of the right part, of which it has
 //! nothing. If the leader of three dies then, the third needs its vote. It votes as the replica would that the split would have made here:
 //!
-//! - **Only where it never had a replica**, as it would have forgotten what that acknowledged. It knows that by a replica that has given
-//!   keys up in this life: another range that begins among these, and is of a later generation, was made behind all that this one had
-//!   applied, and could not come here while it had the keys. What it knows so ends with the removal of any replica among them.
+//! - **Only where it never had a replica**: none was removed, or taken in by another one. A store that an earlier build has removed replicas
+//!   from cannot tell, until it is opened with all keys ([`Terms::knows_removals`]).
 //! - Term and vote are synced in the log before the answer, and stay there ([`Core::unborn`]) for the replica that comes, by a snapshot or
 //!   by a split. A leader of an earlier term is told of this one, and its snapshot is not taken.
 //! - It has said to nobody that it follows there. But the leader of the first term counts who followed it in the range that was split
@@ -15,11 +18,10 @@
 use std::sync::Arc;
 
 use cairn_kv::seam::NodeId;
-use cairn_kv::version::in_span;
 use raft::eraftpb::{HardState, Message, MessageType};
 
 use crate::RangeId;
-use crate::command::RangeDescriptor;
+use crate::command::{RangeDescriptor, RemovedReplica};
 use crate::driver::Core;
 use crate::entries::RangeLog;
 use crate::liveness::{Now, Terms};
@@ -28,9 +30,21 @@ use crate::replica::TRANSFER;
 use crate::store::Inner;
 
 impl Core {
-    /// A replica that was as `before` has given keys up: those who stand in ranges that are not here may get an answer now.
-    pub(crate) fn gives_keys_up(&mut self, before: &Arc<RangeDescriptor>) {
-        self.given_up.push(Arc::clone(before));
+    /// Whether the replica of that number was removed from this store, or a later one of its range.
+    pub(crate) fn was_removed(&self, range: RangeId, replica: u64) -> bool {
+        self.removed.get(&range).is_some_and(|removed| replica <= removed.replica)
+    }
+
+    /// Whether a snapshot of the range as described, for the replica of that number, could bring back one that was removed.
+    pub(crate) fn would_bring_back(&self, descriptor: &RangeDescriptor, replica: u64) -> bool {
+        let came_later = |RemovedReplica { descriptor: removed, .. }: &RemovedReplica| {
+            removed.generation > descriptor.generation && removed.overlaps(descriptor)
+        };
+        self.was_removed(descriptor.range, replica) || self.removed.values().any(came_later)
+    }
+
+    /// A replica has given keys up: those who stand in ranges that are not here may get an answer now.
+    pub(crate) fn gives_keys_up(&mut self) {
         self.early.extend(std::mem::take(&mut self.candidates).into_values());
     }
 
@@ -40,13 +54,10 @@ impl Core {
     }
 
     /// Whether the range that a candidate describes was never here, and no replica here is about to make it.
-    fn never_had(&self, inner: &Inner, asked: &RangeMessage) -> bool {
-        let came_later = |before: &Arc<RangeDescriptor>| {
-            before.range != asked.range
-                && before.generation < asked.generation
-                && in_span(&asked.start, &before.start, &before.end)
-        };
-        self.given_up.iter().any(came_later)
+    fn never_had(&self, inner: &Inner, terms: &Terms, asked: &RangeMessage) -> bool {
+        asked.generation != 0
+            && terms.knows_removals()
+            && !self.removed.contains_key(&asked.range)
             && !self.gone.contains_key(&asked.range)
             && inner.ranges().find(&asked.start).is_none()
     }
@@ -68,7 +79,7 @@ impl Core {
         // Who stands itself, or was told to take over, has the consent of whoever led.
         let is_bound =
             asked.holder != from && message.context != TRANSFER && terms.supports(asked.holder).is_some();
-        if is_bound || !terms.is_free(now) || !self.never_had(inner, asked) {
+        if is_bound || !terms.is_free(now) || !self.never_had(inner, terms, asked) {
             return None;
         }
         let (range, known) = (asked.range, self.vote_in(asked.range));

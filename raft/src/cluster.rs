@@ -16,9 +16,9 @@ use prost::Message as _;
 use tokio::sync::Notify;
 
 use crate::driver::Work;
-use crate::liveness::{LivenessConfig, LivenessMessage, Now, Terms};
+use crate::liveness::{LivenessMessage, Now, Terms};
 use crate::message::{FRAME_BYTES, RaftFrame};
-use crate::store::{Faults, Inner};
+use crate::store::{Inner, StoreConfig};
 use crate::support_file::SupportFile;
 
 /// How often Raft groups look whether they have a leader, and whether followers lack something.
@@ -114,16 +114,19 @@ pub(crate) fn has_met_others(disk: &dyn Disk) -> Result<bool> {
     SupportFile::exists(disk)
 }
 
-/// Opens the support file and begins a new life in it.
+/// Opens the support file and begins a new life in it; `is_whole`: with replicas of all keys.
 pub(crate) async fn begin_terms(
     env: &Env,
-    liveness: LivenessConfig,
+    config: &StoreConfig,
     hlc: &Hlc,
-    faults: Faults,
+    is_whole: bool,
 ) -> Result<(SupportFile, Terms)> {
     let (mut file, kept) = SupportFile::open(&*env.disk).await?;
-    let mut terms = Terms::begin(kept.as_deref(), liveness, Now::read(hlc, &*env.clock))?;
-    file.write(&terms.keep(), faults.skip_support_sync).await?;
+    let mut terms = Terms::begin(kept.as_deref(), config.liveness, Now::read(hlc, &*env.clock))?;
+    if is_whole {
+        terms.has_all_keys();
+    }
+    file.write(&terms.keep(), config.faults.skip_support_sync).await?;
     Ok((file, terms))
 }
 
@@ -362,8 +365,7 @@ impl Inner {
         if self.cluster.has_met() {
             return Ok(());
         }
-        let (config, env) = (&self.config, &self.env);
-        let (file, terms) = begin_terms(env, config.liveness, &self.hlc, config.faults).await?;
+        let (file, terms) = begin_terms(&self.env, &self.config, &self.hlc, self.ranges().are_whole()).await?;
         *self.cluster.terms.write() = terms;
         start(self, file);
         Ok(())

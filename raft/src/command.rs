@@ -429,6 +429,17 @@ impl RangeDescriptor {
     }
 }
 
+/// A replica that was removed from this store. Kept in `local` for ever, or until a later one of its range is removed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub(crate) struct RemovedReplica {
+    /// Its identity within the range.
+    #[prost(uint64, tag = "1")]
+    pub(crate) replica: u64,
+    /// The range, as far as it had applied.
+    #[prost(message, required, tag = "2")]
+    pub(crate) descriptor: RangeDescriptor,
+}
+
 /// A copy of a range.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct ReplicaDescriptor {

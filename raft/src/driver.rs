@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use raft::eraftpb::{self, Entry, EntryType, HardState};
 
 use crate::RangeId;
-use crate::command::{Boundary, RangeDescriptor, is_split};
+use crate::command::{Boundary, RangeDescriptor, RemovedReplica, is_split};
 use crate::entries::RangeLog;
 use crate::exchange::Early;
 use crate::flush::flush_engine;
@@ -212,8 +212,8 @@ pub(crate) struct Core {
     /// In recovery: logs of ranges that were made by splits which are to be applied again. At any time: empty ones, with the votes
     /// that were given in ranges which are not here yet ([`crate::absent`]).
     pub(crate) unborn: BTreeMap<RangeId, RangeLog>,
-    /// Replicas as they were before they gave keys up, in this life and since all keys were here.
-    pub(crate) given_up: Vec<Arc<RangeDescriptor>>,
+    /// Of each range the last replica that was removed here, ever ([`crate::absent`]).
+    pub(crate) removed: BTreeMap<RangeId, RemovedReplica>,
     /// Ranges that wait for others, which they are to take in.
     pub(crate) to_merge: BTreeSet<RangeId>,
     /// Merges that were proposed here.
@@ -519,7 +519,7 @@ impl Drop for Driving {
 impl Core {
     pub(crate) fn new(
         log: Log,
-        Together { replicas, unborn, gone, ended }: Together,
+        Together { replicas, unborn, gone, ended, removed }: Together,
         markers: BTreeMap<RangeId, Marker>,
     ) -> Core {
         let ranges: Vec<RangeId> = replicas.keys().copied().collect();
@@ -541,7 +541,7 @@ impl Core {
             removals: Vec::new(),
             installs: Vec::new(),
             unborn,
-            given_up: Vec::new(),
+            removed,
             to_merge: BTreeSet::new(),
             merges: Vec::new(),
             gone,

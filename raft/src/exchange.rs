@@ -71,6 +71,9 @@ impl Core {
                 self.outgoing.entry(from).or_default().push(told);
                 return Ok(());
             }
+            if self.was_removed(range, message.to) {
+                return Ok(());
+            }
             if is_snapshot {
                 self.installs.push((range, received));
             } else {

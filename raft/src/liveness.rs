@@ -172,6 +172,7 @@ pub struct Terms {
     started_nanos: u64,
     /// The latest end of what earlier lives have promised.
     promised_before: Timestamp,
+    knows_removals: bool,
 }
 
 /// What is kept of [`Terms`].
@@ -185,6 +186,9 @@ struct Kept {
     epoch: u64,
     #[prost(message, repeated, tag = "4")]
     given: Vec<KeptSupport>,
+    /// A build that does not remember removals leaves this out, also where it was there before.
+    #[prost(bool, tag = "5")]
+    knows_removals: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -202,7 +206,7 @@ impl Terms {
     /// before they are used: the incarnation and the epoch are new.
     pub fn begin(kept: Option<&[u8]>, config: LivenessConfig, now: Now) -> Result<Terms> {
         let kept = match kept {
-            None => Kept::default(),
+            None => Kept { knows_removals: true, ..Kept::default() },
             Some(bytes) => Kept::decode(bytes)
                 .map_err(|e| Error::Corruption(format!("support file: undecodable content: {e}")))?,
         };
@@ -235,6 +239,7 @@ impl Terms {
             offsets: BTreeMap::new(),
             begun: 0,
             started_nanos: now.nanos,
+            knows_removals: kept.knows_removals,
         })
     }
 
@@ -252,8 +257,18 @@ impl Terms {
             until: g.kept.0,
         });
         let epoch = self.epochs.values().copied().max().unwrap_or(0).max(self.first_epoch);
-        let kept = Kept { format: FORMAT, incarnation: self.incarnation, epoch, given: given.collect() };
-        kept.encode_to_vec()
+        let Terms { incarnation, knows_removals, .. } = *self;
+        Kept { format: FORMAT, incarnation, epoch, given: given.collect(), knows_removals }.encode_to_vec()
+    }
+
+    /// Whether the store remembers each replica that was removed from it, of ranges that it still lacks (`absent`).
+    pub fn knows_removals(&self) -> bool {
+        self.knows_removals
+    }
+
+    /// The store lacks no range, whatever was removed from it before.
+    pub fn has_all_keys(&mut self) {
+        self.knows_removals = true;
     }
 
     /// The epoch for which `store` is asked.
@@ -491,6 +506,16 @@ mod tests {
         let answer = b.receive(1, &a.ask(2, at(703)), at(704)).expect("an answer");
         a.receive(2, &answer, at(705));
         assert_eq!((b.supports(1), a.got(2).map(|g| g.epoch)), (Some(2), Some(2)));
+    }
+
+    #[test]
+    fn a_store_of_an_earlier_build_knows_its_removals_once_it_lacks_nothing() {
+        assert!(begin(Some(&begin(None, 0).keep()), 0).knows_removals());
+        let earlier = Kept { format: FORMAT, incarnation: 3, ..Kept::default() }.encode_to_vec();
+        let mut later = begin(Some(&begin(Some(&earlier), 0).keep()), 0);
+        assert!(!later.knows_removals());
+        later.has_all_keys();
+        assert!(begin(Some(&later.keep()), 0).knows_removals());
     }
 
     #[test]

@@ -17,7 +17,7 @@ use prost::Message as _;
 use crate::RangeId;
 use crate::cluster;
 use crate::command::{
-    LOCAL_FORMAT, RangeDescriptor, RangeState, ReplicaDescriptor, ReplicaRole, decode_descriptor,
+    LOCAL_FORMAT, RangeDescriptor, RangeState, RemovedReplica, ReplicaDescriptor, ReplicaRole, decode_descriptor,
     decode_identity, decode_range_state, encode_identity,
 };
 use crate::driver::{Core, Work};
@@ -29,7 +29,7 @@ use crate::record::RecordWriter;
 use crate::replica::{Ended, Replica};
 use crate::segment::Identity;
 use crate::snapshot;
-use crate::store::{FIRST_RANGE, Faults, Founding, Inner, StoreConfig, StoreError};
+use crate::store::{FIRST_RANGE, Faults, Founding, Inner, Ranges, StoreConfig, StoreError};
 use crate::waiter::Reply;
 
 /// Records after which a store gives up whose disk is too slow for its clock.
@@ -92,7 +92,8 @@ pub(crate) async fn open(
         || cluster::has_met_others(&*env.disk)?;
     let (file, terms) = if meets {
         wait_for_clock(&env, floor).await;
-        let (file, terms) = cluster::begin_terms(&env, config.liveness, &hlc, faults).await?;
+        let is_whole = Ranges::new(replicas.values().map(Replica::descriptor)).are_whole();
+        let (file, terms) = cluster::begin_terms(&env, &config, &hlc, is_whole).await?;
         (Some(file), terms)
     } else {
         (None, Terms::begin(None, config.liveness, Now::read(&hlc, &*env.clock))?)
@@ -173,6 +174,7 @@ pub(crate) struct LocalState {
     pub(crate) identity: Option<Identity>,
     pub(crate) descriptors: BTreeMap<RangeId, RangeDescriptor>,
     pub(crate) states: BTreeMap<RangeId, RangeState>,
+    removed: BTreeMap<RangeId, RemovedReplica>,
 }
 
 impl LocalState {
@@ -200,7 +202,14 @@ impl LocalState {
             states.insert(range, decode_range_state(range, value)?);
             Ok(())
         })?;
-        Ok(LocalState { identity, descriptors, states })
+        let mut removed = BTreeMap::new();
+        for_each(engine, &local_keys::removed_replicas(), |_, value| {
+            let replica = RemovedReplica::decode(value)
+                .map_err(|e| Error::Corruption(format!("local: undecodable removed replica: {e}")))?;
+            removed.insert(replica.descriptor.range, replica);
+            Ok(())
+        })?;
+        Ok(LocalState { identity, descriptors, states, removed })
     }
 }
 
@@ -288,6 +297,8 @@ pub(crate) struct Together {
     pub(crate) gone: BTreeMap<RangeId, (RangeId, u64)>,
     /// What the log has of them.
     pub(crate) ended: BTreeMap<RangeId, Ended>,
+    /// Of each range the last replica that was removed here.
+    pub(crate) removed: BTreeMap<RangeId, RemovedReplica>,
 }
 
 /// Makes replicas of what log and engine have, or says why they are not two halves of one store.
@@ -340,5 +351,5 @@ pub(crate) fn bring_together(
     let gone: BTreeMap<RangeId, (RangeId, u64)> = gone.collect();
     let logs = recovered.ranges.extract_if(.., |range, _| gone.contains_key(range));
     let ended = logs.map(|(range, log)| (range, Ended { log, merge: None })).collect();
-    Ok(Together { replicas, unborn: recovered.ranges, gone, ended })
+    Ok(Together { replicas, unborn: recovered.ranges, gone, ended, removed: local.removed.clone() })
 }

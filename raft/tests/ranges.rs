@@ -8,7 +8,7 @@ use cairn_raft::{Boundary, Faults, ProposeError};
 
 use support::misfortune::misfortune;
 use support::world::World;
-use support::{content, lease_for, read, write};
+use support::{content, lease_for, read, seeds, write};
 
 /// Keys that make six ranges.
 const SPLITS: [&str; 5] = ["b", "f", "k", "p", "t"];
@@ -228,16 +228,13 @@ fn a_store_votes_in_a_range_that_it_lacks() {
                 world.sleep(seed).await;
                 world.crash(off);
                 world.start(off).await;
-                world.start(leader).await;
             }
             let (next, _) = world.leader(3_000).await;
             for key in KEYS {
                 assert_eq!(read(&*world.machines[next].engine, key).as_deref(), Some("7"), "seed {seed}");
             }
             write_all(&world, next, "last", 1_000).await;
-            if world.store(leader).is_none() {
-                world.start(leader).await;
-            }
+            world.start(leader).await;
             assert_equal(&world).await;
         });
     }
@@ -277,6 +274,55 @@ fn a_store_does_not_vote_in_a_range_that_it_had() {
             world.sleep(3_000).await;
             let store = world.store(stale).expect("it runs");
             assert!(store.progress(right).await.is_none(), "seed {seed}: it leads");
+        });
+    }
+}
+
+/// Nor does it get that replica back, empty of what it had acknowledged, from a leader that has heard of nothing since.
+#[test]
+fn a_replica_that_was_removed_does_not_come_back() {
+    for seed in 0..8 {
+        let mut world = World::new(seed, Faults::default());
+        (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
+        world.run(async {
+            let stale = world.up().await;
+            let (off, next) = ((stale + 1) % 3, (stale + 2) % 3);
+            world.sleep(200).await;
+            // From now on the first leader would send it a snapshot.
+            world.isolate(off);
+            for round in 0..8 {
+                write_all(&world, stale, &round.to_string(), 1_000).await;
+            }
+            world.store(stale).expect("it runs").flush().await.expect("flushes");
+            world.network.heal();
+            world.isolate(stale);
+            assert_eq!(world.replaced(stale, 3_000).await, next, "seed {seed}");
+            if seed % 2 == 0 {
+                assert!(world.split(next, &["k"]).await, "seed {seed}");
+            }
+            let store = world.store(next).expect("it runs");
+            for range in store.ranges().iter().rev() {
+                store.change_voters(range.range, &[world.ids[next]]).await.expect("it leads");
+                store.remove_replica(range.range, world.ids[off]).await.expect("it leads");
+            }
+            write_all(&world, next, "new", 1_000).await;
+            world.sleep(500).await;
+            assert_eq!(ranges(&world, off), [], "seed {seed}");
+            if seed % 4 < 2 {
+                world.crash(off);
+                world.start(off).await;
+            }
+            world.network.heal();
+            world.isolate(next);
+            assert!(!world.two_serve(3_000).await, "seed {seed}");
+            assert_eq!(ranges(&world, off), [], "seed {seed}");
+            // Another replica may come.
+            world.network.heal();
+            for range in store.ranges().iter() {
+                store.add_learner(range.range, world.ids[off]).await.expect("it leads");
+            }
+            world.sleep(2_000).await;
+            assert_eq!(read(&*world.machines[off].engine, "z").as_deref(), Some("new"), "seed {seed}");
         });
     }
 }
@@ -364,7 +410,7 @@ fn a_split_right_behind_a_snapshot_outlives_a_crash() {
 #[test]
 fn no_misfortune_among_splits_loses_a_write_or_has_two_serve() {
     let (mut commits, mut splits) = (0, 0);
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let nodes = if seed % 4 == 3 { 5 } else { 3 };
         let mut world = World::of(seed, Faults::default(), nodes);
         world.splits = true;
@@ -565,7 +611,7 @@ fn no_range_gets_the_number_of_another_life() {
 #[test]
 fn no_misfortune_among_crews_loses_a_write_or_has_two_serve() {
     let (mut commits, mut splits) = (0, 0);
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let mut world = World::of(seed, Faults::default(), if seed % 4 == 3 { 5 } else { 3 });
         (world.splits, world.apart) = (true, true);
         match misfortune(&world, false) {
@@ -825,10 +871,8 @@ fn a_store_that_missed_merges_gets_the_whole() {
 /// `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` look further.
 #[test]
 fn no_misfortune_among_merges_loses_a_write_or_has_two_serve() {
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    let (first, seeds) = (number("CAIRN_FIRST_SEED").unwrap_or(0), number("CAIRN_SEEDS").unwrap_or(40));
     let (mut merges, mut failures) = (0, Vec::new());
-    for seed in first..first + seeds {
+    for seed in seeds(40) {
         let mut world = World::of(seed, Faults::default(), if seed % 5 == 4 { 5 } else { 3 });
         (world.splits, world.merges, world.apart) = (true, true, seed % 7 == 6);
         if seed % 3 != 0 {
@@ -849,7 +893,7 @@ fn no_misfortune_among_merges_loses_a_write_or_has_two_serve() {
     }
     println!("{merges} merges");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert!(merges > seeds, "only {merges} merges were acknowledged");
+    assert!(merges > seeds(40).count() as u64, "only {merges} merges were acknowledged");
 }
 
 /// What somebody has asked for is not merged unless somebody asks for that, also where it was there before, and after a crash.

@@ -278,11 +278,12 @@ fn describe(objects: &Objects, cf: Cf, key: &[u8], value: &[u8]) -> Result<Strin
 
 /// What the store keeps of itself under a key.
 fn describe_local(key: &[u8]) -> String {
-    let kinds: [(&[u8], &str); 7] = [
+    let kinds: [(&[u8], &str); 8] = [
         (local_keys::STORE_FORMAT_KEY, "format of the store"),
         (&local_keys::ident(), "cluster and node"),
         (&local_keys::range_descriptors(), "descriptor of a range"),
         (&local_keys::range_states(), "applied state of a range"),
+        (&local_keys::removed_replicas(), "replica that was removed"),
         (&local_keys::all_thresholds(), "thresholds of garbage collection"),
         (&local_keys::txn_records(), "record of a transaction"),
         (&local_keys::expulsions(), "node whose transactions were ended"),

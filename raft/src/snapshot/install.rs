@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_kv::engine::{Cf, Engine, SharedEngine};
+use cairn_kv::engine::{Cf, Engine, SharedEngine, WriteBatch};
 use cairn_kv::seam::{self, Runtime};
 use cairn_kv::{Error, Result, local_keys, thresholds};
 use prost::Message as _;
 use raft::eraftpb::HardState;
 
 use crate::RangeId;
-use crate::command::RangeDescriptor;
+use crate::command::{RangeDescriptor, RemovedReplica};
 use crate::driver::Core;
 use crate::entries::RangeLog;
 use crate::flush::flush_engine;
@@ -66,6 +66,9 @@ impl Core {
         let Some((id, descriptor)) = word.filter(|_| members.any(|id| *id == message.to)) else {
             return Ok(());
         };
+        if self.would_bring_back(&descriptor, message.to) {
+            return Ok(());
+        }
         let overlaps = |other: &&Replica| other.range != range && other.descriptor().overlaps(&descriptor);
         let others = self.replicas.values().filter(overlaps);
         let (over, others): (Vec<&Replica>, Vec<&Replica>) =
@@ -142,7 +145,7 @@ impl Core {
             replica.takes_over(&earlier);
             has_shrunk = earlier.descriptor().end != descriptor.end;
             if has_shrunk {
-                self.gives_keys_up(earlier.descriptor());
+                self.gives_keys_up();
             }
             earlier.abandon("the replica went over to a snapshot");
         }
@@ -162,9 +165,6 @@ impl Core {
         self.doubt_next(inner, &descriptor.end);
         if has_shrunk {
             clear_gaps(inner)?;
-        }
-        if inner.ranges().are_whole() {
-            self.given_up.clear();
         }
         inner.flush.done.lock().push((range, marker.number()));
         inner.flush_in_background();
@@ -186,9 +186,13 @@ impl Core {
         let replica = &self.replicas[&range];
         let captain = replica.captain();
         tracing::info!(range, replica = replica.id(), "a replica is removed");
-        if !self.has_flushed_bounds(inner, range)? {
-            flush_engine(&*inner.env.runtime, &inner.engine).await?;
-        }
+        let removed = RemovedReplica { replica: replica.id(), descriptor: (**replica.descriptor()).clone() };
+        let mut batch = WriteBatch::default();
+        batch.put(Cf::Local, local_keys::removed_replica(range), removed.encode_to_vec());
+        inner.engine.write(&batch)?;
+        self.removed.insert(range, removed);
+        // With that go its bounds, which recovery needs behind the marker.
+        flush_engine(&*inner.env.runtime, &inner.engine).await?;
         // What it has taken in is flushed with its bounds.
         for ended in self.ended.values_mut() {
             ended.merge = ended.merge.filter(|(into, _)| *into != range);
@@ -204,9 +208,7 @@ impl Core {
             discard_one(&*inner.engine, range, snapshot)?;
         }
         let mut replica = self.replicas.remove(&range).expect("it is there");
-        // These would say of this range that it was never here.
-        self.given_up.retain(|before| !before.overlaps(replica.descriptor()));
-        self.gives_keys_up(replica.descriptor());
+        self.gives_keys_up();
         self.leadership_changed(inner, range);
         inner.pasts.exchange(range);
         inner.engine.write(&clearing(replica.descriptor()))?;

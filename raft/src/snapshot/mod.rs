@@ -32,7 +32,7 @@
 //! A replica that has missed a split shrinks so, and what it had of the other part is nobody's then. It is removed at
 //! once, or where a crash comes between when the store opens ([`install::clear_gaps`]); a snapshot of that part replaces it, too.
 //!
-//! A replica that is removed goes the same way without tables: a marker, the removal of its spans from the engine, a
+//! A replica that is removed goes the same way without tables: a flush with what is remembered of it ([`crate::absent`]), a marker, the removal of its spans from the engine, a
 //! flush, the end of the marker. Recovery removes the spans again while there is a marker.
 
 mod install;

@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each test crate uses a part")]
 
 pub mod misfortune;
+pub mod stall;
 pub mod world;
 
 use std::sync::Arc;
@@ -32,6 +33,13 @@ impl OpenStore for Machine {
 /// Segments small enough that tests roll and recycle them.
 pub fn small() -> StoreConfig {
     StoreConfig { segment_bytes: 64 << 10, ..StoreConfig::default() }
+}
+
+/// The seeds of a search: the first `usual` ones, unless `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` say otherwise.
+pub fn seeds(usual: u64) -> std::ops::Range<u64> {
+    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    let first = number("CAIRN_FIRST_SEED").unwrap_or(0);
+    first..first + number("CAIRN_SEEDS").unwrap_or(usual)
 }
 
 pub fn write(key: &str, ts: Timestamp, value: &str) -> Effects {

@@ -10,6 +10,7 @@ use cairn_kv::sim::{Env, Link, Machine, SimNetwork};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Faults, Founding, ProposeError, ReplicaProgress, Store, StoreConfig};
 
+use super::stall::Stalls;
 use super::{lease_for, small};
 
 /// Clocks may be off from each other by at most 100 ms.
@@ -27,6 +28,7 @@ pub struct World {
     /// The first range's voters by each node's founding.
     founded_with: Vec<Vec<NodeId>>,
     pub machines: Vec<Machine>,
+    pub stalls: Vec<Stalls>,
     pub network: SimNetwork,
     stores: RefCell<Vec<Option<Arc<Store>>>>,
     /// By node, its life, and key: what is written there comes one after the other, as with the leaseholder's latches. A write
@@ -71,6 +73,7 @@ impl World {
         World {
             ids: (1..).take(founded_with.len()).collect(),
             machines: founded_with.iter().map(|_| Machine::beside(&outside)).collect(),
+            stalls: founded_with.iter().map(|_| Stalls::default()).collect(),
             network: SimNetwork::new(&outside),
             outside,
             stores: RefCell::new(vec![None; founded_with.len()]),
@@ -106,7 +109,7 @@ impl World {
     pub async fn start(&self, node: usize) {
         let machine = &self.machines[node];
         let id = self.ids[node];
-        let env = machine.env.seams_with(self.network.endpoint(id, &machine.env));
+        let env = self.stalls[node].around(machine.env.seams_with(self.network.endpoint(id, &machine.env)));
         let founding =
             Founding { cluster: Some([7; 16]), store: id, voters: self.founded_with[node].clone() };
         // As a task of the node: a crash ends it, and not the world.

@@ -446,6 +446,7 @@ impl World {
                     Cf::Data => of_key(key),
                     Cf::History => of_key(version::parse_history_key(key)?.0),
                     Cf::Local if [local_keys::STORE_FORMAT_KEY, &local_keys::ident()].contains(&key) => None,
+                    Cf::Local if key.starts_with(&local_keys::removed_replicas()) => None,
                     Cf::Local if key.starts_with(&prefix) => Some(decode_descriptor(value)?.range),
                     Cf::Local if key.starts_with(&local_keys::range_states()) => {
                         Some(local_keys::parse_range_state(key)?)
