@@ -523,6 +523,7 @@ impl Core {
         markers: BTreeMap<RangeId, Marker>,
     ) -> Core {
         let ranges: Vec<RangeId> = replicas.keys().copied().collect();
+        let removals = replicas.values().filter(|replica| !replica.is_member()).map(|r| r.range).collect();
         let mut core = Core {
             log,
             replicas,
@@ -538,7 +539,7 @@ impl Core {
             candidates: BTreeMap::new(),
             parents: Vec::new(),
             markers,
-            removals: Vec::new(),
+            removals,
             installs: Vec::new(),
             unborn,
             removed,

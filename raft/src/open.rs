@@ -25,6 +25,7 @@ use crate::entries::RangeLog;
 use crate::flush::{filter_thresholds, flush_engine};
 use crate::liveness::{Now, Terms};
 use crate::log::{LiveSegments, Log, Recovered};
+use crate::membership::next_replica;
 use crate::record::RecordWriter;
 use crate::replica::{Ended, Replica};
 use crate::segment::Identity;
@@ -314,7 +315,11 @@ pub(crate) fn bring_together(
         let Some(&state) = local.states.get(&range) else {
             return mismatch("the engine has its descriptor, but no applied state".into());
         };
-        let Some(replica) = descriptor.replicas.iter().find(|r| r.store == recovered.identity.store) else {
+        let store = recovered.identity.store;
+        let own = descriptor.replicas.iter().find(|r| r.store == store).map(|r| r.replica);
+        // One that has applied its own removal is about to go. It does under the highest number that it can have had.
+        let is_free = |replica: &u64| descriptor.replicas.iter().all(|r| r.replica != *replica);
+        let Some(replica) = own.or_else(|| (1..next_replica(descriptor)).rev().find(is_free)) else {
             return mismatch(format!("its descriptor names no replica on {}", recovered.identity));
         };
         let entries =
@@ -344,7 +349,7 @@ pub(crate) fn bring_together(
             ));
         }
         replicas
-            .insert(range, Replica::new(descriptor, replica.store, replica.replica, state, entries, faults)?);
+            .insert(range, Replica::new(descriptor, store, replica, state, entries, faults)?);
     }
     let gone = local.states.iter().filter(|(_, state)| state.taken_in_by != 0);
     let gone = gone.map(|(range, state)| (*range, (state.taken_in_by, state.taken_in_at)));

@@ -327,6 +327,32 @@ fn a_replica_that_was_removed_does_not_come_back() {
     }
 }
 
+#[test]
+fn a_crash_at_each_step_of_a_removal_is_recovered_from() {
+    for operation in 0..24 {
+        let world = World::new(operation, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            write_all(&world, leader, "1", 1_000).await;
+            let store = world.store(leader).expect("it runs");
+            let voters = [world.ids[leader], world.ids[third]];
+            store.change_voters(FIRST_RANGE, &voters).await.expect("it leads");
+            world.sleep(100).await;
+            world.machines[off].env.crash_after_operations(operation as u32 / 2);
+            store.remove_replica(FIRST_RANGE, world.ids[off]).await.expect("it leads");
+            world.sleep(100).await;
+            world.calm();
+            world.crash(off);
+            world.start(off).await;
+            world.sleep(6_000).await;
+            assert_eq!(ranges(&world, off), [], "operation {operation}");
+            store.add_learner(FIRST_RANGE, world.ids[off]).await.expect("it leads");
+            assert_equal(&world).await;
+        });
+    }
+}
+
 /// A store that has applied a split and not flushed it gets one of the parts by a snapshot, and crashes meanwhile: the split must
 /// not be applied again behind that.
 #[test]
