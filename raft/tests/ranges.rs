@@ -353,6 +353,47 @@ fn a_crash_at_each_step_of_a_removal_is_recovered_from() {
     }
 }
 
+/// A store has missed a split, and of the other two one dies before anything is committed in the new range.
+#[test]
+fn a_range_that_has_applied_nothing_is_sent_as_it_is() {
+    let mut unapplied = 0;
+    for seed in 0..16 {
+        let mut world = World::new(seed, Faults::default());
+        (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
+        world.run(async {
+            let leader = world.up().await;
+            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            world.sleep(200).await;
+            world.isolate(off);
+            for round in 0..8 {
+                write_all(&world, leader, &round.to_string(), 1_000).await;
+            }
+            let store = world.store(leader).expect("it runs");
+            store.flush().await.expect("flushes");
+            store.split(&bytes::Bytes::from_static(b"k")).await.expect("it leads");
+            world.crash(third);
+            world.sleep(100).await;
+            let right = store.ranges().find(b"l").expect("it is here").range;
+            unapplied += u32::from(store.applied(right).expect("readable") == Some(0));
+            drop(store);
+            if seed % 2 == 0 {
+                // Then it has to be elected there.
+                world.crash(leader);
+                world.start(leader).await;
+            }
+            world.network.heal();
+            world.sleep(2_000).await;
+            let (next, _) = world.leader(1_000).await;
+            write_all(&world, next, "last", 1_000).await;
+            world.crash(off);
+            world.start(off).await;
+            world.start(third).await;
+            assert_equal(&world).await;
+        });
+    }
+    assert!(unapplied > 8, "only in {unapplied} runs was nothing applied");
+}
+
 /// A store that has applied a split and not flushed it gets one of the parts by a snapshot, and crashes meanwhile: the split must
 /// not be applied again behind that.
 #[test]

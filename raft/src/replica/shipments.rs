@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_kv::seam::NodeId;
-use raft::eraftpb::{HardState, Snapshot};
+use raft::eraftpb::{HardState, Message, MessageType, Snapshot};
 use raft::{ProgressState, SnapshotStatus, StateRole};
 
 use super::Replica;
@@ -25,6 +25,8 @@ pub(super) struct Shipment {
     cancelled: Arc<AtomicBool>,
     /// All of it is staged: when the follower was last told to go over to it, and how often.
     told: Option<(u64, u32)>,
+    /// All of it is staged, and it is of a range that has applied nothing since a split made it: raft-rs would not speak of that.
+    beginning: Option<Snapshot>,
 }
 
 impl Drop for Shipment {
@@ -37,10 +39,6 @@ impl Replica {
     /// Followers to which a snapshot is to be sent.
     pub(crate) fn takes_wanted_snapshots(&mut self) -> Vec<(u64, NodeId)> {
         let mut wanted = Vec::new();
-        if self.state.index == 0 {
-            // A split has just made the range. raft-rs takes no snapshot of nothing, and asks again for as long as it lacks one.
-            return wanted;
-        }
         for replica in self.raw.store().take_wanted_snapshots() {
             let truncated = self.raw.store().truncated().0;
             let Some(&store) = self.peers.get(&replica).filter(|_| self.raw.raft.state == StateRole::Leader)
@@ -51,7 +49,9 @@ impl Replica {
             if progress.matched > 0 && progress.matched >= truncated {
                 // A request from before it had something.
                 progress.pending_request_snapshot = raft::INVALID_INDEX;
-            } else if !self.shipments.contains_key(&replica) {
+            } else if self.shipments.contains_key(&replica) {
+                self.tell_of_beginning(replica);
+            } else {
                 wanted.push((replica, store));
             }
         }
@@ -62,7 +62,7 @@ impl Replica {
     pub(crate) fn ships(&mut self, replica: u64) -> (u64, u64, Arc<AtomicBool>) {
         let cancelled = Arc::new(AtomicBool::new(false));
         let index = self.state.index;
-        let shipment = Shipment { index, cancelled: Arc::clone(&cancelled), told: None };
+        let shipment = Shipment { index, cancelled: Arc::clone(&cancelled), told: None, beginning: None };
         self.shipments.insert(replica, shipment);
         (index, self.state.term, cancelled)
     }
@@ -77,6 +77,10 @@ impl Replica {
             return;
         }
         shipment.told = Some((now.nanos, 1));
+        if index == 0 {
+            shipment.beginning = Some(snapshot);
+            return self.tell_of_beginning(replica);
+        }
         self.raw.store().set_staged(replica, Some(snapshot));
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(replica) {
             progress.resume();
@@ -85,13 +89,23 @@ impl Replica {
         self.settle_snapshots();
     }
 
+    /// Tells a follower to go over to the range's beginning, if that is staged there. It gets the log from then on, or says again that it has nothing.
+    fn tell_of_beginning(&mut self, to: u64) {
+        let snapshot = self.shipments.get(&to).and_then(|shipment| shipment.beginning.clone());
+        let raft = &mut self.raw.raft;
+        let Some(progress) = raft.mut_prs().get_mut(to).filter(|_| snapshot.is_some()) else { return };
+        progress.pending_request_snapshot = raft::INVALID_INDEX;
+        let (msg_type, from, term) = (MessageType::MsgSnapshot as i32, self.id, raft.term);
+        raft.msgs.push(Message { msg_type, to, from, term, snapshot, ..Message::default() });
+    }
+
     /// Tells followers again that do not go over to their snapshot, and forgets those that have.
     pub(super) fn tell_again(&mut self, now: Now) {
         let mut over = Vec::new();
         for (replica, shipment) in &mut self.shipments {
             let Some((told_nanos, times)) = &mut shipment.told else { continue };
             let progress = self.raw.raft.prs().get(*replica);
-            if progress.is_none_or(|p| p.matched >= shipment.index) || *times >= TELL_TIMES {
+            if progress.is_none_or(|p| p.matched >= shipment.index.max(1)) || *times >= TELL_TIMES {
                 over.push(*replica);
             } else if now.nanos >= *told_nanos + TELL_AGAIN.as_nanos() as u64 {
                 (*told_nanos, *times) = (now.nanos, *times + 1);
