@@ -32,7 +32,7 @@ const GATHER: Duration = Duration::from_millis(2);
 
 /// A log sync that takes longer lets the store ask for support no more: who cannot write cannot lead. With the support that it
 /// has by then that is less than a second.
-const HUNG_NANOS: u64 = 300_000_000;
+pub(crate) const HUNG_NANOS: u64 = 300_000_000;
 
 /// What a store knows of the others.
 pub(crate) struct Cluster {
@@ -365,7 +365,8 @@ impl Inner {
         if self.cluster.has_met() {
             return Ok(());
         }
-        let (file, terms) = begin_terms(&self.env, &self.config, &self.hlc, self.ranges().are_whole()).await?;
+        let (file, terms) =
+            begin_terms(&self.env, &self.config, &self.hlc, self.ranges().are_whole()).await?;
         *self.cluster.terms.write() = terms;
         start(self, file);
         Ok(())

@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 use raft::eraftpb::{self, Entry, EntryType, HardState};
 
 use crate::RangeId;
+use crate::cluster::HUNG_NANOS;
 use crate::command::{Boundary, RangeDescriptor, RemovedReplica, is_split};
 use crate::entries::RangeLog;
 use crate::exchange::Early;
@@ -573,10 +574,9 @@ impl Core {
 
     /// Publishes who leads a range, and under which lease.
     pub(crate) fn leadership_changed(&mut self, inner: &Inner, range: RangeId) {
-        if self.count_led(range) {
-            // Perhaps it is to go elsewhere.
-            inner.cluster.stir();
-        }
+        self.count_led(range);
+        // Perhaps it is to go elsewhere, or somebody has to stand for it.
+        inner.cluster.stir();
         inner.publish_leadership(range, self.replicas.get(&range));
     }
 
@@ -741,6 +741,8 @@ impl Core {
             let range = if is_captain { self.crews[at - touched].captain } else { self.touched[at] };
             let wants = |replica: &&Replica| replica.wants_lease() && replica.is_captain() == is_captain;
             let Some(replica) = self.replicas.get(&range).filter(wants) else { continue };
+            // What it waits for may come without a message.
+            inner.cluster.stir();
             // Up to there its keys may have been read before it had a lease ([`crate::replica`]'s splits).
             inner.hlc.observe(replica.lease_floor());
             let may = |core: &Core, at| !is_captain || core.holds_all_others(inner, range, at);
@@ -953,7 +955,9 @@ impl Core {
         inner.cluster.sync_ended();
         let took = inner.env.clock.monotonic_nanos() - began;
         inner.metrics.sync.observe(metrics::seconds(took));
-        self.sync_nanos = took.max(self.sync_nanos - self.sync_nanos / 8);
+        // One that hung says little of the next, and a restart would wait for the bound that it led to.
+        let counted = took.min(HUNG_NANOS.max(2 * self.sync_nanos));
+        self.sync_nanos = counted.max(self.sync_nanos - self.sync_nanos / 8);
         inner.hlc.raise_bound(bound);
         inner.stats.syncs.fetch_add(1, Ordering::Relaxed);
         inner.stats.log_bytes.fetch_add(padded, Ordering::Relaxed);

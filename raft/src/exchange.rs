@@ -1,6 +1,6 @@
 //! What the driver has to do with other stores: takes in their messages, lets time pass, sends its own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_kv::seam::{Channel, NodeId};
 use cairn_kv::{Result, Timestamp};
@@ -94,6 +94,10 @@ impl Core {
         {
             self.installs.push((range, received));
         } else {
+            if message.msg_type() == MessageType::MsgRequestPreVote {
+                // It may be for this one to stand.
+                inner.cluster.stir();
+            }
             replica.receive(received, terms, now)?;
             replica.settle_leadership(terms);
         }
@@ -185,9 +189,9 @@ impl Core {
     /// Time has passed for the ranges that have something to do, or for `all`.
     pub(crate) fn tick(&mut self, inner: &Inner, all: bool) -> Result<()> {
         let (terms, now) = (inner.cluster.terms.read(), inner.now_for_liveness());
-        let captains = self.crews.iter().map(|crew| crew.captain);
-        let here: Vec<RangeId> =
-            captains.filter(|captain| self.leader_of(*captain) == Some(inner.identity.store)).collect();
+        let captains = self.crews.iter().filter_map(|crew| self.replicas.get(&crew.captain));
+        let leaders: BTreeMap<RangeId, Option<NodeId>> =
+            captains.map(|captain| (captain.range, captain.leader())).collect();
         let ranges: Vec<RangeId> =
             if all { self.replicas.keys().copied().collect() } else { self.awake.iter().copied().collect() };
         for range in ranges {
@@ -195,9 +199,10 @@ impl Core {
                 self.awake.remove(&range);
                 continue;
             };
-            let turn = match replica.captain() {
-                captain if captain == range => Turn::Usual,
-                captain if here.contains(&captain) => Turn::Now,
+            let turn = match leaders.get(&replica.captain()) {
+                _ if replica.is_captain() => Turn::Usual,
+                Some(Some(leader)) if *leader == inner.identity.store => Turn::Now,
+                Some(None) => Turn::NotYet,
                 _ => Turn::Later,
             };
             let silence = inner.config.liveness.support;

@@ -17,8 +17,8 @@ use prost::Message as _;
 use crate::RangeId;
 use crate::cluster;
 use crate::command::{
-    LOCAL_FORMAT, RangeDescriptor, RangeState, RemovedReplica, ReplicaDescriptor, ReplicaRole, decode_descriptor,
-    decode_identity, decode_range_state, encode_identity,
+    LOCAL_FORMAT, RangeDescriptor, RangeState, RemovedReplica, ReplicaDescriptor, ReplicaRole,
+    decode_descriptor, decode_identity, decode_range_state, encode_identity,
 };
 use crate::driver::{Core, Work};
 use crate::entries::RangeLog;
@@ -348,8 +348,7 @@ pub(crate) fn bring_together(
                 state.term
             ));
         }
-        replicas
-            .insert(range, Replica::new(descriptor, store, replica, state, entries, faults)?);
+        replicas.insert(range, Replica::new(descriptor, store, replica, state, entries, faults)?);
     }
     let gone = local.states.iter().filter(|(_, state)| state.taken_in_by != 0);
     let gone = gone.map(|(range, state)| (*range, (state.taken_in_by, state.taken_in_at)));

@@ -18,7 +18,7 @@
 //!
 //! Who leads another range and not the captain therefore only keeps its place. **How they come together:**
 //!
-//! - Where a range has no leader, whoever leads the captain stands for it at once, and others only after a while. One that
+//! - Where a range has no leader, whoever leads the captain stands for it at once, and others only a while after the captain has one. One that
 //!   is asked for its vote and knows more than who asks stands itself ([`crate::replica`]).
 //! - Whoever leads a range gives way to the captain's leader, as soon as that has all that is committed. If it cannot
 //!   reach that one for a while, anybody else will do, who may.
@@ -103,23 +103,23 @@ impl Core {
         self.crews.retain(|crew| !crew.members.is_empty());
     }
 
-    /// Keeps count of the ranges that are led here. Whether one has come to it that is no captain.
-    pub(crate) fn count_led(&mut self, range: RangeId) -> bool {
+    /// Keeps count of the ranges that are led here.
+    pub(crate) fn count_led(&mut self, range: RangeId) {
         let Some(replica) = self.replicas.get(&range) else {
             for crew in &mut self.crews {
                 crew.members.remove(&range);
                 crew.led.remove(&range);
             }
             self.crews.retain(|crew| !crew.members.is_empty());
-            return false;
+            return;
         };
         let (captain, leads) = (replica.captain(), replica.leads());
         let led = &mut self.crew_of(captain).led;
         if leads {
-            return led.insert(range) && range != captain;
+            led.insert(range);
+        } else {
+            led.remove(&range);
         }
-        led.remove(&range);
-        false
     }
 
     /// The store that leads a range or is about to, as far as its replica here knows.

@@ -475,9 +475,7 @@ impl Replica {
                 if !self.may_vote_for(from, term, &message.context, terms, now) {
                     return Ok(());
                 }
-                if !self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term) {
-                    self.knows_more(now);
-                }
+                self.hears_candidate(from, &message, terms, now);
             }
             MessageType::MsgTimeoutNow => {
                 if term != self.raw.raft.term || self.raw.raft.leader_id != sender {
@@ -542,7 +540,7 @@ impl Replica {
         now: Now,
         silence: Duration,
         turn: Turn,
-        draw: impl FnOnce() -> u64,
+        draw: impl Fn() -> u64,
     ) -> Result<bool> {
         self.ticks += 1;
         if self.leads() {

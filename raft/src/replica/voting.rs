@@ -6,8 +6,10 @@ use std::time::Duration;
 use cairn_kv::seam::NodeId;
 use cairn_kv::{Error, Result};
 use raft::StateRole;
+use raft::eraftpb::Message;
 
 use super::{Replica, tell};
+use crate::entries::FIRST_TERM;
 use crate::liveness::{Now, Terms};
 
 /// The longest wait of a replica that may campaign, so that they do not all do at once.
@@ -26,6 +28,9 @@ const LATER: Duration = Duration::from_millis(200);
 /// How long a leader that gave way waits for the other one to lead.
 const TAKEOVER: Duration = Duration::from_millis(200);
 
+/// Ballots in a row for which the next one gets twice the time.
+const MOST_BALLOTS: u32 = 2;
+
 /// How long a replica believes in a leader that it does not hear, before it asks whether it is a replica at all.
 const ASK_AFTER: Duration = Duration::from_secs(5);
 
@@ -41,6 +46,8 @@ pub(crate) enum Turn {
     Usual,
     /// Only if nobody else does whose turn it is.
     Later,
+    /// Only if it knows more than who stands: its captain has no leader yet, who would have to be given the range.
+    NotYet,
 }
 
 /// Whom a replica follows, and under what promise.
@@ -61,6 +68,14 @@ struct Ceded {
     until_nanos: u64,
 }
 
+/// An election that is under way.
+#[derive(Clone, Copy)]
+struct Ballot {
+    term: u64,
+    /// How many have come to nothing before.
+    failed: u32,
+}
+
 /// What binds a replica, and what it waits for.
 #[derive(Default)]
 pub(super) struct Voting {
@@ -75,8 +90,18 @@ pub(super) struct Voting {
     campaign_at: Option<u64>,
     /// When it last did.
     stood_nanos: Option<u64>,
-    /// How often, since there was a leader.
+    /// How often, since there was a leader or a store came back.
     attempts: u32,
+    /// [`Terms::begun`], as it was last seen.
+    begun: u64,
+    /// The last election in which it has voted, for itself or not, since there was a leader.
+    ballot: Option<Ballot>,
+    /// The last term for which it has let another one go first.
+    yielded: u64,
+    /// Before this time it does not stand: an election is under way.
+    still_until: u64,
+    /// Since it last stood somebody has, who lacks what is here.
+    knows_more: bool,
     /// The term in which this replica has told another one to take over, and until when it waits for that.
     ceded: Option<Ceded>,
 }
@@ -84,10 +109,16 @@ pub(super) struct Voting {
 impl Voting {
     /// Its replica leads a new term.
     pub(super) fn leads(&mut self) {
-        (self.campaign_at, self.attempts) = (None, 0);
+        self.has_leader();
         // The one that was followed before has given way, or could be voted against. Bound to it still when
         // this term is over, both could wait for one another for ever.
         self.following = None;
+    }
+
+    /// The elections so far are over.
+    fn has_leader(&mut self) {
+        (self.campaign_at, self.attempts, self.knows_more) = (None, 0, false);
+        (self.ballot, self.still_until) = (None, 0);
     }
 
     /// Its replica is the one that had `earlier`, in another state.
@@ -208,7 +239,7 @@ impl Replica {
             return false;
         }
         self.voting.heard_nanos = now.nanos;
-        (self.voting.campaign_at, self.voting.attempts) = (None, 0);
+        self.voting.has_leader();
         if known.is_none() {
             tell!(self, range = self.range, leader = store, term, "follows");
         }
@@ -218,11 +249,43 @@ impl Replica {
         true
     }
 
-    /// Somebody has asked for a vote who lacks what is here, and may have no chance: this replica need not wait its turn.
-    pub(super) fn knows_more(&mut self, now: Now) {
-        if self.raw.raft.state == StateRole::Follower {
-            self.voting.campaign_at = Some(now.nanos);
+    /// A replica on `store` asks for a vote that no promise forbids.
+    pub(super) fn hears_candidate(&mut self, store: NodeId, asked: &Message, terms: &Terms, now: Now) {
+        let raft = &mut self.raw.raft;
+        let (own, theirs) =
+            ((raft.raft_log.last_term(), raft.raft_log.last_index()), (asked.log_term, asked.index));
+        if own > theirs {
+            // That one may have no chance: this one need not wait its turn.
+            self.voting.knows_more |= raft.state != StateRole::Leader;
+            return;
         }
+        // Two that stand at once split the votes, so one goes first: once in a term, and not one that may be deaf.
+        let stands = raft.state == StateRole::PreCandidate;
+        let goes_first = !stands || own < theirs || asked.from < self.id;
+        if goes_first && asked.term > raft.term.max(self.voting.yielded) && terms.supports(store).is_some() {
+            self.voting.yielded = asked.term;
+            self.voting.still_until = self.voting.still_until.max(now.nanos + TAKEOVER.as_nanos() as u64);
+            if stands {
+                raft.become_follower(raft.term, raft::INVALID_ID);
+            }
+        }
+    }
+
+    /// Whether an election in which it has voted may still come to something. To stand meanwhile would void it, and with slow
+    /// disks or busy processors each one after it: so each gets more time than the last.
+    fn awaits_ballot(&mut self, now: Now, draw: impl FnOnce() -> u64) -> bool {
+        let raft = &self.raw.raft;
+        // Whoever wins adds an entry of that term. Nobody is elected for the first one of a range that a split has made.
+        let is_open = raft.vote != raft::INVALID_ID && raft.raft_log.last_term().max(FIRST_TERM) < raft.term;
+        if is_open && self.voting.ballot.is_none_or(|ballot| ballot.term < raft.term) {
+            let failed = self.voting.ballot.map_or(0, |ballot| (ballot.failed + 1).min(MOST_BALLOTS));
+            // Where the votes are split it is for the candidates to try again.
+            let least = if raft.vote == self.id { STAGGER / 2 } else { TAKEOVER };
+            let nanos = (least.as_nanos() as u64 + draw() % STAGGER.as_nanos() as u64) << failed;
+            self.voting.ballot = Some(Ballot { term: raft.term, failed });
+            self.voting.still_until = now.nanos + nanos;
+        }
+        now.nanos < self.voting.still_until
     }
 
     /// Stands for election where there is no leader and no promise forbids it. `draw` gives 64 random bits. Whether only a
@@ -233,18 +296,28 @@ impl Replica {
         now: Now,
         silence: Duration,
         turn: Turn,
-        draw: impl FnOnce() -> u64,
+        draw: impl Fn() -> u64,
     ) -> Result<bool> {
         // A leader whose store is not supported, yet or any more, is believed for as long as its support
         // would last.
         let silent = now.nanos >= self.voting.heard_nanos + silence.as_nanos() as u64;
-        let was_supported =
-            self.voting.following.is_some_and(|l| self.store_of(self.raw.raft.leader_id) == Some(l.store));
+        let was_supported = self.voting.following.is_some();
         let bound = self.is_bound(terms);
-        let waits = turn != Turn::Now && !silent && !was_supported && !self.is_only_voter();
+        let waits =
+            turn != Turn::Now && !silent && !was_supported || turn == Turn::NotYet && !self.voting.knows_more;
+        let waits = waits && !self.is_only_voter();
         if bound || !self.is_free(terms, now) || !self.raw.raft.promotable() || waits {
             self.voting.campaign_at = None;
             return Ok(bound);
+        }
+        if std::mem::replace(&mut self.voting.begun, terms.begun()) != terms.begun()
+            && self.voting.attempts > 0
+        {
+            // It may have stood in vain for want of that store.
+            (self.voting.campaign_at, self.voting.attempts) = (None, 0);
+        }
+        if self.awaits_ballot(now, &draw) {
+            return Ok(false);
         }
         let stagger = STAGGER.as_nanos() as u64;
         let is_due = match self.voting.campaign_at {
@@ -252,6 +325,7 @@ impl Replica {
                 let again = (AGAIN.as_nanos() as u64) << self.voting.attempts;
                 self.voting.stood_nanos.is_none_or(|at| now.nanos >= at + again)
             }
+            _ if self.voting.knows_more => true,
             Some(at) => now.nanos >= at,
             None => {
                 let longer = if turn == Turn::Later { LATER.as_nanos() as u64 } else { 0 };
@@ -266,7 +340,7 @@ impl Replica {
                 pause = (LATER.as_nanos() as u64 + pause) << self.voting.attempts;
             }
             self.voting.campaign_at = Some(now.nanos + pause);
-            self.voting.stood_nanos = Some(now.nanos);
+            (self.voting.stood_nanos, self.voting.knows_more) = (Some(now.nanos), false);
             self.voting.attempts = (self.voting.attempts + 1).min(MOST_ATTEMPTS);
             self.campaign()?;
         }

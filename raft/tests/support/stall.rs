@@ -25,7 +25,8 @@ impl Stalls {
     /// The seams of a store that is subject to them.
     pub fn around(&self, env: Env) -> Env {
         let (runtime, rng) = (Arc::clone(&env.runtime), Arc::clone(&env.rng));
-        let syncs = Arc::new(Syncs { gate: self.disk.clone(), slowness: Arc::clone(&self.slowness), runtime, rng });
+        let syncs =
+            Arc::new(Syncs { gate: self.disk.clone(), slowness: Arc::clone(&self.slowness), runtime, rng });
         let runtime = Arc::new(Stoppable { gate: self.process.clone(), inner: env.runtime });
         let disk = Arc::new(Slow { syncs, inner: env.disk });
         Env { runtime, disk, ..env }
