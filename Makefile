@@ -75,6 +75,8 @@ bench: setup release ## Cairn beside PostgreSQL 15: docs/bench; options in BENCH
 
 bench-smoke: suite
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke
+	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --nodes 3
+	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --limits
 
 clients: setup build ## clients of every kind, each doing its work with the binary
 	python3 server/clients/run.py $(CARGO_TARGET_DIR)/quick/cairn $(CLIENTS)

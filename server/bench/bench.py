@@ -7,12 +7,15 @@ PostgreSQL has fsync on, shared_buffers of a quarter of the memory (Cairn's cach
 max_wal_size 4 GB. A failed transaction, or balances that do not agree, fail the benchmark.
 
 Writes DIR/results.json and DIR/results.md; with --nodes 3 the cluster beside PostgreSQL with standbys, and
-replicated.json and replicated.md instead. With --smoke it is a short test that all of this runs.
+replicated.json and replicated.md instead; with --limits Cairn alone, and limits.json and limits.md. With --smoke
+it is a short test that all of this runs.
 
 Each scale has 18 rows of pgbench, 5 of them with a bound, and there are 6 other rows that go by the clock; such a row takes
 twice --runs times --seconds. Everything that has a bound:
 
     make bench BENCH='--bounded --seconds 3 --scales 20'
+    make bench BENCH='--nodes 3 --seconds 3 --scale 20'
+    make bench BENCH='--limits --seconds 3'
 """
 
 import argparse
@@ -22,10 +25,10 @@ import pathlib
 import re
 import statistics
 import tempfile
-import time
 
 import applications
 import bulk
+import limits
 import oltp
 import replicated
 import scans
@@ -72,6 +75,10 @@ def main():
     parser.add_argument("--bounded", action="store_true", help="only what there is a bound for: see BOUNDS")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
     parser.add_argument("--scale", type=int, default=50, help="with three nodes")
+    parser.add_argument("--limits", action="store_true", help=limits.__doc__.splitlines()[0])
+    parser.add_argument("--large-rows", type=int, default=2_000_000, help="with --limits: that one transaction loads, and one changes")
+    parser.add_argument("--range-mib", type=int, default=128, help="with --limits: above which a range is split")
+    parser.add_argument("--idle-ranges", type=int, default=1_000, help="with --limits")
     parser.add_argument("--smoke", action="store_true", help="seconds only, and nothing is written to --out")
     args = parser.parse_args()
     if args.smoke:
@@ -79,8 +86,12 @@ def main():
         args.seconds, args.runs, args.scales, args.clients, args.modes = 1, 1, "1", "2", "prepared"
         args.copy_rows, args.oltp_rows, args.count_rows, args.scan_rows = 20_000, 4_000, 100_000, 20_000
         args.child_rows, args.tables, args.steps = 200, 5, 10_000
+        args.large_rows, args.range_mib, args.idle_ranges = 20_000, 2, 20
     with tempfile.TemporaryDirectory(prefix="cairn-bench-", dir=args.dir) as root:
         os.chmod(root, 0o755)
+        if args.limits:
+            results = limits.measure(args, root)
+            return publish(args, "limits", results, limits.report(results))
         if args.nodes > 1:
             results = replicated.measure(args, root)
             return publish(args, "replicated", results, replicated.report(results))
@@ -106,12 +117,7 @@ def publish(args, name, results, text):
 
 def measure(args, peers, root):
     cairn = peers[1]
-    results = {
-        "commit": replicated.commit(),
-        "date": time.strftime("%Y-%m-%d"),
-        "cores": os.cpu_count(),
-        "seconds": args.seconds,
-        "runs": args.runs,
+    results = replicated.heading(args) | {
         "first_row_seconds": cairn.first_row,
         "idle_mib": cairn.resident_mib(),
         "pgbench": [],

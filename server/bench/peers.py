@@ -1,5 +1,6 @@
 """The two databases that a benchmark compares, and what it asks of either."""
 
+import collections
 import os
 import pathlib
 import re
@@ -27,6 +28,25 @@ def verdict(row):
     if wanted is None:
         return f"{ratio:.2f} |"
     return f"{ratio:.2f} | {wanted:.2f}{'' if ratio >= wanted else ', **missed**'}"
+
+
+def bounded(name, value, detail, least=None, most=None):
+    """A row for a figure of Cairn alone, and its bound."""
+    progress(f"{name}: {value:.2f} ({detail})")
+    return {"name": name, "value": round(value, 3), "detail": detail, "least": least, "most": most}
+
+
+# What a run of pgbench has come to: transactions a second, and how many have committed and failed.
+Run = collections.namedtuple("Run", "rate commits failed")
+
+
+def counted(process, may_fail=False):
+    """Waits for a run of pgbench. What fails there has lost a conflict: any other error ends it."""
+    out, errors = process.communicate()
+    found = [re.search(f"{what} ?[:=] ?([\\d.]+)", out) for what in ("tps", "processed", "failed transactions")]
+    if process.returncode != 0 or None in found or found[2][1] != "0" and not may_fail:
+        sys.exit(f"{process.args}: {out}{errors}")
+    return Run(float(found[0][1]), int(found[1][1]), int(found[2][1]))
 
 
 def at_once(peers, work):
@@ -78,13 +98,17 @@ class Peer:
 
     def pgbench(self, *arguments, sslmode="disable"):
         """Transactions per second; none may fail."""
-        command = ["pgbench", "-n", *arguments, *self.connection()]
-        done = subprocess.run(command, capture_output=True, text=True, env=os.environ | {"PGSSLMODE": sslmode})
-        failed = re.search(r"failed transactions: (\d+)", done.stdout)
-        rate = re.search(r"tps = ([\d.]+)", done.stdout)
-        if done.returncode != 0 or not rate or not failed or failed[1] != "0":
-            sys.exit(f"{self.name}: {command}: {done.stdout}{done.stderr}")
-        return float(rate[1])
+        return counted(self.begin_pgbench(*arguments, sslmode=sslmode)).rate
+
+    def begin_pgbench(self, *arguments, sslmode="disable"):
+        command, env = ["pgbench", "-n", *arguments, *self.connection()], os.environ | {"PGSSLMODE": sslmode}
+        return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=env)
+
+    def ranges(self, table):
+        """Of Cairn: the rows of SHOW RANGES, by the names of its columns."""
+        lines = self.psql_with("-P", "tuples_only=off", "-P", "footer=off", "-c", f"SHOW RANGES FROM TABLE {table}")
+        names, *rows = (line.split("|") for line in lines.splitlines())
+        return [dict(zip(names, row)) for row in rows]
 
     def wait_until_ready(self):
         for _ in range(2000):
@@ -143,6 +167,12 @@ class Cairn(Peer):
         self.port = free_port()
         self.process = None
         self.first_row = None
+        self.cache_mib = quarter_of_memory_mib()
+        self.options = []
+
+    @property
+    def nodes(self):
+        return [self]
 
     def start(self):
         certs = ["--certs-dir", str(self.store.with_name("certs"))]
@@ -150,15 +180,19 @@ class Cairn(Peer):
             subprocess.run([self.binary, "cert", *made, *certs], check=True, capture_output=True)
         command = [self.binary, "start", "--store", str(self.store), "--http-addr", "none"]
         command += ["--rpc-addr", "127.0.0.1:0", *certs]
-        command += ["--sql-addr", f"127.0.0.1:{self.port}", "--cache-size", f"{quarter_of_memory_mib()}MiB"]
+        command += ["--sql-addr", f"127.0.0.1:{self.port}", "--cache-size", f"{self.cache_mib}MiB", *self.options]
         begin = time.monotonic()
         self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         self.wait_until_ready()
         self.first_row = time.monotonic() - begin
 
-    def resident_mib(self):
+    def resident_mib(self, field="VmRSS"):
         status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(re.search(r"VmRSS:\s+(\d+)", status)[1]) / 1024
+        return int(re.search(rf"{field}:\s+(\d+)", status)[1]) / 1024
+
+    def forget_peak(self):
+        """VmHWM is the most that is resident from now on."""
+        pathlib.Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
 
     def stop(self):
         if self.process:

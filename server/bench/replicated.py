@@ -2,7 +2,8 @@
 
 All six servers share one machine, and a run of pgbench goes to one of the two sides at a time. PostgreSQL commits when
 one of its two standbys has the record on disk (`ANY 1 (s1,s2)`), Cairn when two of its three nodes have the entry.
-Writes of PostgreSQL go to the primary; those of Cairn to the node with the lease, or spread over all three.
+Writes of PostgreSQL go to the primary; those of Cairn to the node with the lease, or spread over all three. At last
+the accounts are split into ranges that all three lead. Leases stay where they are put.
 """
 
 import os
@@ -14,17 +15,23 @@ import subprocess
 import sys
 import time
 
-from peers import Cairn, Peer, Postgres, check_balances, free_port, progress, quarter_of_memory_mib, verdict
+from peers import Cairn, Peer, Postgres, bounded, check_balances, counted, free_port, progress, quarter_of_memory_mib, verdict
 
 NODES = 3
 
 # Script, clients, whether they are spread over Cairn's nodes, and the ratio wanted.
 WORK = [
-    ("tpcb-like", 8, False, 1.1),
-    ("tpcb-like", 8, True, 0.7),
+    ("tpcb-like", 8, False, 1.2),
+    ("tpcb-like", 8, True, 1.0),
     ("simple-update", 1, False, 1 / 0.9),
 ]
 SCRIPTS = {"simple-update": "-N", "tpcb-like": "-b tpcb-like"}
+
+# Ranges of the accounts where different nodes lead them, and the ratio wanted then.
+APART, WANTED_APART = 12, 0.7
+
+# Rows in each range of the table whose rows are changed in pairs.
+PAIRED_ROWS = 10_000
 
 TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -105,12 +112,15 @@ class CairnNode(Cairn):
         self.name = f"cairn {number}"
         self.store = pathlib.Path(root) / f"cairn-{number}"
         self.rpc = f"127.0.0.1:{free_port()}"
+        self.number = None
+        self.cache_mib //= NODES
+        self.options += ["--keep-leases"]
 
     def launch(self, nodes):
         command = [self.binary, "start", "--store", str(self.store), "--http-addr", "none", "--log-level", "warn"]
         command += ["--sql-addr", f"127.0.0.1:{self.port}", "--rpc-addr", self.rpc]
         command += ["--join", ",".join(node.rpc for node in nodes)]
-        command += ["--cache-size", f"{quarter_of_memory_mib() // NODES}MiB"]
+        command += ["--cache-size", f"{self.cache_mib}MiB", *self.options]
         self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
 
 
@@ -132,8 +142,11 @@ class CairnCluster(Peer):
         for node in self.nodes:
             node.wait_until_ready()
         for _ in range(1000):
-            if [row["replica"] for row in self.status()] == ["voter"] * NODES:
-                return
+            status = self.status()
+            if [row["replica"] for row in status] == ["voter"] * NODES:
+                for node in self.nodes:
+                    node.number = next(row["node"] for row in status if row["address"] == node.rpc)
+                return self.psql("CREATE TABLE first ()")
             time.sleep(0.02)
         sys.exit(f"not all nodes vote: {self.status()}")
 
@@ -156,10 +169,17 @@ class CairnCluster(Peer):
                 sys.exit(f"{node.name} did not end cleanly")
 
     def leader_first(self):
-        holder = [row["address"] for row in self.status() if row["lease"] == "yes"]
-        if len(holder) != 1:
-            sys.exit(f"who has the lease? {self.status()}")
-        return sorted(self.nodes, key=lambda node: node.rpc != holder[0])
+        """The leader is who has the lease of the catalog, with which new tables go."""
+        holder = self.ranges("first")[0]["lease_holder"]
+        return sorted(self.nodes, key=lambda node: node.number != holder)
+
+    def lead_in_turn(self, table):
+        """Has each crew of a table led by the node behind that of the one before; the first stays where it is."""
+        nodes = self.leader_first()
+        crews = list(dict.fromkeys(row["crew"] for row in self.ranges(table)))
+        for turn, crew in enumerate(crews):
+            self.psql(f"ALTER RANGE {crew} RELOCATE LEASE TO {nodes[turn % NODES].number}")
+        return len(crews)
 
     def endpoints(self, spread):
         return self.leader_first()[: NODES if spread else 1]
@@ -170,8 +190,7 @@ class CairnCluster(Peer):
 
 def measure(args, root):
     peers = [ReplicatedPostgres(root), CairnCluster(root, args.cairn)]
-    results = {"commit": commit(), "date": time.strftime("%Y-%m-%d"), "cores": os.cpu_count(), "pgbench": []}
-    results |= {"seconds": args.seconds, "runs": args.runs, "scale": args.scale}
+    results = heading(args) | {"scale": args.scale, "pgbench": []}
     try:
         for peer in peers:
             peer.start()
@@ -184,6 +203,11 @@ def measure(args, root):
         for script, clients, spread, wanted in WORK:
             for mode in args.modes.split(","):
                 results["pgbench"].append(pgbench(args, peers, script, mode, clients, spread, wanted))
+        results["latency"] = latency(args, peers[1], pathlib.Path(root))
+        split_accounts(peers[1], args.scale)
+        for mode in args.modes.split(","):
+            how = f", accounts in {APART} ranges led by different nodes"
+            results["pgbench"].append(pgbench(args, peers, "tpcb-like", mode, 8, True, WANTED_APART, how))
         for peer in peers:
             check_balances(peer)
     finally:
@@ -192,8 +216,45 @@ def measure(args, root):
     return results
 
 
-def commit():
-    return subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True).stdout.strip()
+def heading(args):
+    """What all results begin with."""
+    commit = subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True).stdout.strip()
+    today = time.strftime("%Y-%m-%d")
+    return {"commit": commit, "date": today, "cores": os.cpu_count(), "seconds": args.seconds, "runs": args.runs}
+
+
+def split_accounts(cairn, scale):
+    firsts = ", ".join(f"({part * scale * 100_000 // APART})" for part in range(1, APART))
+    cairn.psql(f"ALTER TABLE pgbench_accounts SPLIT AT VALUES {firsts} APART")
+    if cairn.lead_in_turn("pgbench_accounts") != APART:
+        sys.exit(f"not {APART} crews: {cairn.ranges('pgbench_accounts')}")
+
+
+def latency(args, cairn, root):
+    """One client at the leader changes two rows in a transaction: of one range, of two of a crew, of two that different nodes lead."""
+    cairn.psql(
+        "CREATE TABLE paired (id int PRIMARY KEY, n int)",
+        f"INSERT INTO paired SELECT generate_series(0, {3 * PAIRED_ROWS - 1}), 0",
+        f"ALTER TABLE paired SPLIT AT VALUES ({PAIRED_ROWS})",
+        f"ALTER TABLE paired SPLIT AT VALUES ({2 * PAIRED_ROWS}) APART",
+    )
+    cairn.lead_in_turn("paired")
+    times = {}
+    for part in range(3):
+        script = root / f"paired-{part}.sql"
+        draw = lambda name, first: f"\\set {name} random({first}, {first + PAIRED_ROWS - 1})"
+        changes = [f"UPDATE paired SET n = n + 1 WHERE id = :{name};" for name in "ab"]
+        script.write_text("\n".join([draw("a", 0), draw("b", part * PAIRED_ROWS), "BEGIN;", *changes, "END;"]))
+        times[script] = []
+    leader = cairn.endpoints(False)[0]
+    for _ in range(args.runs):
+        for script, found in times.items():
+            found.append(1000 / leader.pgbench("-f", str(script), "-M", "prepared", "-T", str(max(args.seconds // 3, 1))))
+    one, *two = map(statistics.median, times.values())
+    return [
+        bounded(f"latency over two ranges {how}, against one", ms / one, f"{ms:.2f} and {one:.2f} ms", most=1.5)
+        for how, ms in zip(["of one crew", "led by different nodes"], two)
+    ]
 
 
 def idle(peers, seconds):
@@ -206,7 +267,7 @@ def idle(peers, seconds):
     return shares
 
 
-def pgbench(args, peers, script, mode, clients, spread, wanted):
+def pgbench(args, peers, script, mode, clients, spread, wanted, how=""):
     rates = {peer.name: [] for peer in peers}
     cpu = {peer.name: [] for peer in peers}
     for _ in range(args.runs):
@@ -219,7 +280,7 @@ def pgbench(args, peers, script, mode, clients, spread, wanted):
             # The leader, and one follower on average.
             cpu[peer.name].append((used[0] / count * 1e6, sum(used[1:]) / (NODES - 1) / count * 1e6))
     where = "spread over the nodes" if spread else "at the leader"
-    name = f"{script}, {mode}, {clients} client{'s' if clients > 1 else ''} {where}"
+    name = f"{script}, {mode}, {clients} client{'s' if clients > 1 else ''} {where}{how}"
     result = {"name": name, "wanted": wanted}
     for peer in peers:
         result[peer.name] = statistics.median(rates[peer.name])
@@ -235,18 +296,20 @@ def run(args, peer, script, mode, clients, spread):
     running = []
     for turn, endpoint in enumerate(endpoints):
         share = clients // len(endpoints) + (turn < clients % len(endpoints))
-        command = ["pgbench", "-n", *SCRIPTS[script].split(), "-M", mode, "-c", str(share), "-j", str(min(share, 2))]
-        command += ["-T", str(args.seconds), *endpoint.connection()]
-        running.append(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True))
-    rate = count = 0
-    for process in running:
-        out, errors = process.communicate()
-        found = [re.search(f"{what} ?[:=] ?([\\d.]+)", out) for what in ("failed transactions", "tps", "processed")]
-        if process.returncode != 0 or None in found or found[0][1] != "0":
-            sys.exit(f"{peer.name}: {process.args}: {out}{errors}")
-        rate += float(found[1][1])
-        count += int(found[2][1])
-    return rate, count
+        arguments = [*SCRIPTS[script].split(), "-M", mode, "-c", str(share), "-j", str(min(share, 2))]
+        running.append(endpoint.begin_pgbench(*arguments, "-T", str(args.seconds)))
+    runs = list(map(counted, running))
+    return sum(run.rate for run in runs), sum(run.commits for run in runs)
+
+
+def table_of_bounded(rows):
+    """The lines of a table of what `peers.bounded` makes."""
+    lines = ["| what | Cairn | wanted | measured |", "|---|---:|---:|---|"]
+    for row in rows:
+        value, least, most = row["value"], row["least"], row["most"]
+        wanted, holds = (f"≥ {least:,}", value >= least) if most is None else (f"≤ {most:,}", value <= most)
+        lines.append(f"| {row['name']} | {value:,.2f} | {wanted}{'' if holds else ', **missed**'} | {row['detail']} |")
+    return lines
 
 
 def report(results):
@@ -265,5 +328,6 @@ def report(results):
         rates = f"{row['postgres']:,.0f} | {row['cairn']:,.0f} | {verdict(row)}"
         lines.append(f"| {row['name']} | {rates} | {cpu[0]} | {cpu[1]} |")
     shares = ", ".join(f"{name} {share:.1%}" for name, share in results["idle"].items())
+    lines += ["", *table_of_bounded(results["latency"])]
     lines += ["", f"Idle, all three servers together, of one core: {shares}.", ""]
     return "\n".join(lines)

@@ -1,0 +1,182 @@
+"""Cairn beside itself under conflicts, large transactions and many ranges: what `bench.py --limits` runs.
+
+Conflicts and large transactions meet as many nodes as --nodes says, idle ranges always three. Nodes have the cache that
+they have by default, and split ranges by size also where one is alone.
+"""
+
+import contextlib
+import pathlib
+import random
+import signal
+import statistics
+import subprocess
+import tempfile
+import time
+
+import replicated
+from peers import Cairn, bounded, check_balances, counted, progress
+from replicated import NODES, CairnCluster, cpu_seconds
+
+CACHE_MIB = 256
+
+# Bytes of a row that is loaded, as text: two million are a GiB.
+ROW_BYTES = 537
+
+# Others change single rows of a table of their own, so many a second.
+OTHERS_ROWS, OTHERS_RATE = 10_000, 300
+
+# Seconds for which they are timed at least.
+SHORTEST = 0.5
+
+
+def measure(args, root):
+    root = pathlib.Path(root)
+    script = root / "single.sql"
+    script.write_text(f"\\set id random(1, {OTHERS_ROWS})\nUPDATE others SET n = n + 1 WHERE id = :id;\n")
+    rows = []
+    with started(args, root, args.nodes) as cairn:
+        rows += conflicts(args, cairn)
+    with started(args, root, args.nodes) as cairn:
+        rows += large(args, cairn, root, script)
+    with started(args, root, NODES) as few, started(args, root, NODES) as many:
+        rows += idle_ranges(args, few, many, script)
+    return replicated.heading(args) | {"nodes": args.nodes, "rows": rows}
+
+
+@contextlib.contextmanager
+def started(args, root, nodes):
+    """A new node or cluster, with the table of the others."""
+    with tempfile.TemporaryDirectory(dir=root) as own:
+        cairn = (Cairn if nodes == 1 else CairnCluster)(own, args.cairn)
+        for node in cairn.nodes:
+            node.cache_mib = CACHE_MIB
+            node.options += ["--range-max-size", f"{args.range_mib}MiB"]
+        try:
+            cairn.start()
+            cairn.psql(
+                "CREATE TABLE others (id int PRIMARY KEY, n int)",
+                f"INSERT INTO others SELECT generate_series(1, {OTHERS_ROWS}), 0",
+            )
+            yield cairn
+        finally:
+            cairn.stop()
+
+
+def conflicts(args, cairn):
+    """All transactions of TPC-B at scale 1 change one row. None that fails is tried again by its client."""
+    subprocess.run(["pgbench", "-i", "-q", *cairn.connection()], check=True, capture_output=True)
+    rows = []
+    for mode in args.modes.split(","):
+        runs = {1: [], 16: []}
+        for _ in range(args.runs):
+            for clients, found in runs.items():
+                arguments = ["-M", mode, "-c", str(clients), "-j", str(min(clients, 2)), "-T", str(args.seconds)]
+                found.append(counted(cairn.begin_pgbench(*arguments), may_fail=True))
+        one, many = (statistics.median(run.rate for run in found) for found in runs.values())
+        commits, failed = sum(run.commits for run in runs[16]), sum(run.failed for run in runs[16])
+        name = f"TPC-B at scale 1, {mode}, 16 clients"
+        rows += [
+            bounded(f"{name}: 40001 in 10,000 commits", failed / commits * 10_000, f"{failed} in {commits:,}", most=1),
+            bounded(f"{name}: transactions against one client", many / one, f"{many:,.0f} and {one:,.0f} a second", least=1),
+        ]
+    check_balances(cairn)
+    return rows
+
+
+def large(args, cairn, root, script):
+    """Memory is that of the node which takes most, until all intents are resolved."""
+    path, chance = root / "large.tsv", random.Random(1)
+    # Too many for compression to find one again.
+    fillers = [chance.randbytes((ROW_BYTES - 11) // 2).hex() for _ in range(4096)]
+    with open(path, "w") as out:
+        out.writelines(f"{i:07}\t0\t{fillers[i % len(fillers)]}\n" for i in range(args.large_rows))
+    cairn.psql("CREATE TABLE large (id int PRIMARY KEY, n int, filler text)")
+    _, usual = beside(cairn, script, lambda: time.sleep(args.runs * args.seconds))
+    rows = []
+    for name, statement in [
+        (f"COPY of {path.stat().st_size >> 20:,} MiB", f"\\copy large from '{path}'"),
+        (f"UPDATE of {args.large_rows:,} rows", "UPDATE large SET n = n + 1"),
+    ]:
+        for node in cairn.nodes:
+            node.forget_peak()
+        seconds, p99 = beside(cairn, script, lambda: cairn.timed(statement))
+        # Who writes one of the rows waits for all of them.
+        last = f"UPDATE large SET n = n WHERE id = {args.large_rows - 1}"
+        resolving, p99_behind = beside(cairn, script, lambda: cairn.timed(last))
+        peak = max(node.resident_mib("VmHWM") for node in cairn.nodes)
+        took = f"{seconds:.1f} s, and {resolving:.1f} s to resolve; {len(cairn.ranges('large'))} ranges"
+        rows.append(bounded(f"{name}: MiB resident at most", peak, took, most=1024))
+        rows += [
+            bounded(f"{name}: others' p99{when} against its usual", ms / usual, f"{ms:.1f} and {usual:.1f} ms", most=2)
+            for when, ms in [("", p99), (" while it is resolved", p99_behind)]
+        ]
+    found = cairn.psql("SELECT count(*) FROM large WHERE n = 1").strip()
+    if found != str(args.large_rows):
+        raise SystemExit(f"{found} rows are loaded and changed, not {args.large_rows}")
+    path.unlink()
+    return rows
+
+
+def beside(cairn, script, work):
+    """What `work` returns, and the p99 of the others meanwhile, in ms from when each transaction was due."""
+    with tempfile.TemporaryDirectory() as logs:
+        arguments = ["-f", str(script), "-M", "prepared", "-c", "4", "-R", str(OTHERS_RATE), "-T", "3600"]
+        others = cairn.begin_pgbench(*arguments, "--log", f"--log-prefix={logs}/others")
+        try:
+            # Until then it may not know the signal by which its time is up.
+            while not any(pathlib.Path(logs).iterdir()) and others.poll() is None:
+                time.sleep(0.01)
+            begin, result = time.monotonic(), work()
+            # So that there are some, however short it was.
+            time.sleep(max(begin + SHORTEST - time.monotonic(), 0))
+        finally:
+            others.send_signal(signal.SIGALRM)
+        counted(others)
+        lines = [line for log in pathlib.Path(logs).iterdir() for line in log.read_text().splitlines()]
+    micros = sorted(int(line.split()[2]) for line in lines)
+    return result, micros[len(micros) * 99 // 100] / 1000
+
+
+def idle_ranges(args, few, many, script):
+    """Two clusters that differ in the ranges of an empty table. Of memory and idle time the node counts that differs most."""
+    for cluster in (few, many):
+        cluster.psql("CREATE TABLE idle (id int PRIMARY KEY)")
+    many.psql(f"ALTER TABLE idle SPLIT AT VALUES {', '.join(f'({at})' for at in range(args.idle_ranges))}")
+    rates, micros = {few: [], many: []}, {few: [], many: []}
+    for _ in range(args.runs * args.seconds):
+        for cluster in (few, many):
+            pids = cluster.processes()
+            before = sum(map(cpu_seconds, pids))
+            run = counted(cluster.endpoints(False)[0].begin_pgbench("-f", str(script), "-M", "prepared", "-T", "1"))
+            rates[cluster].append(run.rate)
+            micros[cluster].append((sum(map(cpu_seconds, pids)) - before) / run.commits * 1e6)
+    pairs, seconds = list(zip(few.leader_first(), many.leader_first())), args.runs * args.seconds
+    used = lambda: [cpu_seconds(more.process.pid) - cpu_seconds(less.process.pid) for less, more in pairs]
+    before = used()
+    time.sleep(seconds)
+    shares = [(now - was) / seconds * 100 for now, was in zip(used(), before)]
+    mib = [more.resident_mib() - less.resident_mib() for less, more in pairs]
+    rate, cost = ({cluster: statistics.median(found) for cluster, found in of.items()} for of in (rates, micros))
+    name, each = f"{args.idle_ranges:,} idle ranges", lambda values: ", ".join(f"{value:.1f}" for value in values)
+    costs = f"{cost[many]:,.0f} and {cost[few]:,.0f} µs; {rate[many]:,.0f} and {rate[few]:,.0f} a second"
+    progress(f"µs of a commit, without and with them: {list(micros.values())}")
+    return [
+        bounded(f"{name}: MiB more on a node", max(mib), f"leader first: {each(mib)}", most=60),
+        bounded(f"{name}: % of a core more on a node", max(shares), f"leader first: {each(shares)}", most=1),
+        bounded(f"{name}: processor time of a commit against none", cost[many] / cost[few], costs, most=1.1),
+    ]
+
+
+def report(results):
+    nodes = "one node" if results["nodes"] == 1 else f"{results['nodes']} nodes"
+    lines = [
+        f"# Conflicts, large transactions and many ranges, {results['date']}",
+        "",
+        f"`make bench BENCH=--limits` at {results['commit']}: {results['cores']} cores, {results['seconds']} s a run, "
+        f"median of {results['runs']}; {nodes}, for idle ranges {NODES}.",
+        f"Others change single rows of another table, {OTHERS_RATE} a second.",
+        "",
+        *replicated.table_of_bounded(results["rows"]),
+        "",
+    ]
+    return "\n".join(lines)
