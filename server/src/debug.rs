@@ -2,12 +2,13 @@
 //! read, RocksDB is opened read-only, and the store's lock keeps a node from starting meanwhile.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
 use cairn_kv::{Timestamp, local_keys, mvcc, version};
 use cairn_raft::log_reader::{self, ReplicaInfo};
@@ -15,6 +16,7 @@ use cairn_raft::{RangeId, StoreError, debug as log_debug};
 use cairn_sql::inspect::objects::Objects;
 use cairn_sql::storage::check::check_tables;
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, text_of};
+use cairn_txn::leaseholder::record::TxnRecord;
 
 use crate::disk::DirectoryDisk;
 use crate::error::{Error, Result, reason};
@@ -161,9 +163,10 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
     let replicas = stopped.as_ref().map(|stopped| log_reader::replicas(Arc::clone(&stopped.log), engine));
     let replicas =
         replicas.transpose().map_err(|error| store_error(store, &error.into()))?.unwrap_or_default();
+    let owed = owed_keys(engine).map_err(|error| store_error(store, &error.into()))?;
     let unsure = Cell::new(0_u64);
     let counted = |keys: [&[u8]; 2]| -> cairn_kv::Result<bool> {
-        let may = may_lag(engine, &replicas, keys)?;
+        let may = keys.iter().any(|key| owed.contains(*key)) || may_lag(engine, &replicas, keys)?;
         unsure.set(unsure.get() + u64::from(may));
         Ok(may)
     };
@@ -192,6 +195,18 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
         writeln!(out, "{words}").map_err(write_error)?;
     }
     Ok(problems)
+}
+
+/// The keys of versions that commits over ranges have promised, and that may not be there until a node runs again.
+fn owed_keys(engine: &dyn Engine) -> cairn_kv::Result<BTreeSet<Bytes>> {
+    let (records, mut keys) = (local_keys::txn_records(), BTreeSet::new());
+    let mut iter = engine.iter(Cf::Local, &records, &prefix_end(&records))?;
+    iter.seek_to_first();
+    while iter.valid() {
+        keys.extend(TxnRecord::read(iter.value())?.owed.into_iter().map(|write| write.key));
+        iter.next();
+    }
+    iter.status().map(|()| keys)
 }
 
 /// Whether one of two keys was written later than the range of the other one is known to have all that was committed.
