@@ -15,6 +15,8 @@ mod crews;
 mod history;
 #[path = "cluster/places.rs"]
 mod places;
+#[path = "cluster/ranges.rs"]
+mod ranges;
 #[path = "cluster/regroup.rs"]
 mod regroup;
 #[path = "cluster/scenes.rs"]

@@ -46,6 +46,9 @@
 //! A commit over several crews holds latches at several leaseholders, at first each at a timestamp of its own, then all at the
 //! greatest ([`LatchSet::raise`]). Who waits for it looks again then: [`super::prepared`] says why nobody waits in a circle.
 //!
+//! A commit over several ranges has its effect on some keys before the others. Another set takes these over, at the same timestamp, before
+//! the first is released ([`LatchGuard::keep_only`]): whoever has waited for a set looks again.
+//!
 //! A set whose outcome is unknown is *poisoned* and never released: reads that would have to know
 //! fail until the lease changes.
 
@@ -83,6 +86,8 @@ pub struct LatchSet {
     secret: AtomicBool,
     released: AtomicBool,
     notify: Notify,
+    /// Is told when somebody waits, where the writer is in no hurry until then.
+    is_wanted: Option<Arc<Notify>>,
 }
 
 /// What a latch set means to a reader.
@@ -110,6 +115,7 @@ impl LatchSet {
             secret: AtomicBool::new(false),
             released: AtomicBool::new(false),
             notify: Notify::new(),
+            is_wanted: None,
         }
     }
 
@@ -189,6 +195,7 @@ impl LatchSet {
             if self.released.load(Ordering::SeqCst) || self.poisoned.load(Ordering::SeqCst) || is_enough() {
                 return;
             }
+            self.is_wanted.iter().for_each(|is_wanted| is_wanted.notify_one());
             notified.await;
         }
     }
@@ -243,13 +250,17 @@ impl Latches {
             drop(active);
             return Err((set.keys, other));
         }
+        Ok(self.enter(&mut active, set))
+    }
+
+    fn enter(self: &Arc<Latches>, active: &mut Vec<Arc<LatchSet>>, set: LatchSet) -> LatchGuard {
         let set = Arc::new(set);
         active.push(Arc::clone(&set));
         // Under the mutex, so that a reader that sees the count finds the set.
         for (_, hash) in &set.keys {
             self.slots.enter(*hash);
         }
-        Ok(LatchGuard { latches: Arc::clone(self), set, wrote: false, watched: None, followed: None })
+        LatchGuard { latches: Arc::clone(self), set, wrote: false, watched: None, followed: None }
     }
 
     /// Latches all keys from `first` to `last` against other writers, or returns a set that must be waited for.
@@ -366,6 +377,22 @@ impl LatchGuard {
     /// Whether what is written is watched.
     pub fn is_watched(&self) -> bool {
         self.watched.is_some()
+    }
+
+    /// Whether the commit is counted when the latches go, for others to hear of it.
+    pub fn is_counted(&self) -> bool {
+        self.is_watched() || self.followed.is_some()
+    }
+
+    /// Releases all keys but those that `stays`, of a commit that may be told and is not counted. `is_wanted` is told when somebody
+    /// waits for these.
+    pub fn keep_only(self, stays: impl Fn(&Bytes) -> bool, is_wanted: Arc<Notify>) -> LatchGuard {
+        let keys = self.keys().iter().filter(|(key, _)| stays(key)).cloned().collect();
+        let phase = AtomicU64::new(self.set.held_at().0);
+        let set = LatchSet { phase, is_wanted: Some(is_wanted), ..LatchSet::new(keys, None) };
+        let mut rest = self.latches.enter(&mut self.latches.active.lock(), set);
+        rest.will_write();
+        rest
     }
 
     /// Chooses the timestamp: `choose` runs while readers wait and must look at the timestamp cache
@@ -505,6 +532,26 @@ mod tests {
             (set.standing(Timestamp(15)), set.standing(Timestamp(20))),
             (Standing::Clear, Standing::InTheWay)
         );
+    }
+
+    #[test]
+    fn keys_that_are_kept_stay_in_the_way_and_tell_who_waits() {
+        let slots = Arc::new(Slots::default());
+        let (latches, is_wanted) = (latches(&slots), Arc::new(Notify::new()));
+        let guard = latches.try_acquire(keys(&["a", "b"])).ok().expect("free");
+        guard.choose(|| Some(Timestamp(10)));
+        let rest = guard.keep_only(|key| key == "b", Arc::clone(&is_wanted));
+        assert!(latches.try_acquire(keys(&["a"])).is_ok() && latches.try_acquire(keys(&["b"])).is_err());
+        assert!(latches.in_the_way_of_point(b"b", Timestamp(9), None).is_none());
+        let set = latches.in_the_way_of_point(b"b", Timestamp(10), None).expect("held there");
+        let mut context = Context::from_waker(Waker::noop());
+        let mut is_told = pin!(is_wanted.notified());
+        assert!(is_told.as_mut().poll(&mut context).is_pending());
+        assert!(pin!(set.released()).poll(&mut context).is_pending());
+        assert!(is_told.poll(&mut context).is_ready());
+        let stamp = slots.stamp(KeyHash::of(b"b"));
+        drop(rest);
+        assert_ne!(slots.stamp(KeyHash::of(b"b")), stamp, "who has read below meanwhile must notice");
     }
 
     #[test]

@@ -15,7 +15,7 @@
 //! - [`load`]: filling spans that nobody reads yet
 //! - [`tenure`], [`resume`]: from when to when all of this holds, and what outlives it
 //! - [`watched`], [`followed`]: commits that gateways want to know of
-//! - [`ranges`]: commands and commits over several ranges
+//! - [`ranges`]: commands and commits over several ranges; [`debts`]: what these leave to do
 //! - [`keys`], [`prepared`]: where there are several crews, whose keys are whose, and commits over them; [`staging`]: their parallel commit
 //!
 //! The local gateway calls it as functions on plain arguments ([`crate::wire`] tells of the others). All that is here is
@@ -25,6 +25,7 @@ pub mod admit;
 pub mod commit;
 pub mod commit_intents;
 pub mod committers;
+mod debts;
 mod expel;
 pub mod followed;
 pub mod intent_holder;
@@ -67,6 +68,7 @@ use cairn_raft::{Lease, RangeId, Store};
 use parking_lot::Mutex;
 
 use self::committers::Committers;
+use self::debts::Debts;
 use self::followed::Followed;
 use self::intent_holder::{IntentHolder, IntentHolders};
 use self::keys::Keys;
@@ -75,7 +77,6 @@ use self::latch::{LatchSet, Latches};
 use self::live::LiveTxns;
 use self::lock_table::{LockTable, Owner};
 use self::prepared::AllPrepared;
-use self::ranges::Debts;
 use self::session::Gateways;
 use self::slot::Slots;
 use self::timestamp_cache::TimestampCache;

@@ -64,7 +64,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
+use cairn_kv::effects::Effects;
 use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_raft::ProposeError;
 use parking_lot::Mutex;
@@ -666,11 +666,7 @@ impl Leaseholder {
                 self.store.env().runtime.sleep(TRY_AGAIN).await;
             }
         }
-        let local = vec![TxnRecord::remove(&identity)];
-        let removal = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };
-        if let Err(error) = self.propose_until_done(removal).await {
-            tracing::debug!(%error, "the record of a commit over crews is left to recovery");
-        }
+        self.remove_soon(vec![TxnRecord::remove(&identity)]);
     }
 
     /// Whether all that have keys of a span have concluded a transaction there.
@@ -744,10 +740,21 @@ async fn decide(
 async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended: Option<Ended>) {
     let held = prepared.take_held().await;
     let staging = prepared.state.lock().staging.take();
+    // Of what an earlier leaseholder has laid the values are not known here.
+    let replace = |has_committed| {
+        let writes = Some(prepared.what.writes()).filter(|writes| !writes.is_empty())?;
+        let Effects { writes, .. } =
+            leaseholder.evaluate(writes.to_vec(), &prepared.identity, prepared.what.commits_at());
+        Some(replacement(&prepared.identity.txn_id, writes, has_committed))
+    };
+    let mut is_replaced = false;
     let ended = match (ended, &staging) {
         (ended, Some(record)) => {
             let known = ended.map(|ended| ended.commit_ts != 0);
-            let commit_ts = leaseholder.end_staging(&prepared.identity, record, known).await;
+            let versions = if known == Some(true) { replace(true) } else { None };
+            let outcome = leaseholder.end_staging(&prepared.identity, record, known, versions).await;
+            is_replaced = outcome.is_some_and(|(_, is_replaced)| is_replaced);
+            let commit_ts = outcome.map(|(commit_ts, _)| commit_ts);
             // The others need not wait for what follows.
             leaseholder.forget(&prepared, commit_ts.is_none());
             commit_ts.map(|commit_ts| Ended { commit_ts: commit_ts.0, ignored: Vec::new() })
@@ -779,13 +786,8 @@ async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended:
     };
     let spans = leaseholder.own_parts(first, &behind(last).into());
     let end = resolution(&prepared.identity.txn_id, &spans, (Timestamp(commit_ts), &ignored));
-    // Of what an earlier leaseholder has laid the values are not known here.
-    let mut known = Some(prepared.what.writes()).filter(|writes| !writes.is_empty()).map(|writes| {
-        let Effects { writes, .. } =
-            leaseholder.evaluate(writes.to_vec(), &prepared.identity, prepared.what.commits_at());
-        replacement(&prepared.identity.txn_id, writes, commit_ts != 0)
-    });
-    while let Err(error) =
+    let mut known = if is_replaced { None } else { replace(commit_ts != 0) };
+    while !is_replaced && let Err(error) =
         propose_apart(&leaseholder.store, leaseholder.lease, known.take().unwrap_or_else(|| end.clone()))
             .await
     {

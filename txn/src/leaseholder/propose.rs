@@ -8,11 +8,10 @@ use std::time::Duration;
 use cairn_kv::effects::Effects;
 use cairn_kv::seam::BoxFuture;
 use cairn_raft::{Certainty, Lease, ProposeError, Store};
-use tokio::sync::oneshot;
 
 use super::Leaseholder;
 use super::commit::TxnIdentity;
-use super::latch::LatchGuard;
+use super::latch::{LatchGuard, LatchSet};
 use super::ranges::{Replicated, replicate};
 use crate::{CancelToken, TxnError};
 
@@ -111,35 +110,28 @@ impl Leaseholder {
             return Ok(Some(under_way));
         };
         under_way.outcome = None;
-        let finished = self.end_command(under_way.latch.take(), outcome)?;
-        if let Some(finished) = finished
+        if let Some(latched) = self.end_command(under_way.latch.take(), outcome)?
             && is_watched
         {
             // It has committed, and is counted when its latches go.
-            let _ = Box::pin(self.unless_given_up(is_watched, cancel, finished)).await;
+            let _ = Box::pin(self.unless_given_up(is_watched, cancel, latched.released())).await;
         }
         Ok(None)
     }
 
-    /// Releases the latches as the outcome allows: at once, or when the returned channel closes.
+    /// Releases the latches as the outcome allows; returns them where that may take until something is paid.
     fn end_command(
         self: &Arc<Leaseholder>,
-        mut latch: Option<LatchGuard>,
+        latch: Option<LatchGuard>,
         Replicated { outcome, left }: Replicated,
-    ) -> Result<Option<oneshot::Receiver<()>>, TxnError> {
-        let finished = left.map(|owed| {
-            let (sender, finished) = oneshot::channel::<()>();
-            let (leaseholder, latch) = (Arc::clone(self), latch.take());
-            latch.iter().for_each(LatchGuard::tell);
-            let finish = async move {
-                leaseholder.finish(owed, latch).await;
-                drop(sender);
-            };
-            self.store.env().runtime.spawn("end of a commit over ranges", Box::pin(finish));
-            finished
-        });
+    ) -> Result<Option<Arc<LatchSet>>, TxnError> {
         match outcome {
-            Ok(()) => Ok(finished),
+            Ok(()) => Ok(left.map(|owed| {
+                let latch = latch.expect("a commit has latches");
+                let latched = Arc::clone(latch.set());
+                self.owe(owed, latch);
+                latched
+            })),
             Err(ProposeError::Outside(_)) => unreachable!("it goes where its keys are"),
             Err(ProposeError::Unavailable(reason)) => {
                 if let Some(mut latch) = latch {

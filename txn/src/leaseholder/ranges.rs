@@ -14,51 +14,37 @@
 //! says what the others are to be:
 //!
 //! 1. the range that has the anchor gets its new versions, the marker (R7), and a record with the versions that are *owed* to the other
-//!    ranges. The client has its answer;
-//! 2. the other ranges get their versions, all at once;
-//! 3. the record goes, a moment later and together with others.
+//!    ranges. The client has its answer, and the keys of this range are free;
+//! 2. the other ranges get their versions, together with those of other commits ([`super::debts`]);
+//! 3. the record goes, likewise.
 //!
-//! The keys stay latched at the commit timestamp until the second step is done: whoever reads or writes one of them waits as for any
+//! The keys that are owed stay latched at the commit timestamp until the second step is done: whoever reads or writes one of them waits as for any
 //! write that is under way, and keys between them are no concern of it (R21). No intents are needed, as nobody serves these keys but who has
 //! the record, too: **a new leaseholder pays what is owed before it serves** ([`super::recovery`]), and no range is split apart while something is.
-//!
-//! What was paid before is known by the key's newest version, which is that one or a later one. Unless that was a deletion and is collected: but
-//! thresholds wait for latches, so where one has passed the commit, that was paid.
 //!
 //! Commits over several crews do need intents: [`super::prepared`].
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan, VersionWrite};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength, TxnId};
 use cairn_kv::version::in_span;
-use cairn_kv::{Timestamp, thresholds};
 use cairn_raft::store::{FIRST_RANGE, MAX_COMMAND_BYTES};
 use cairn_raft::{Certainty, Lease, ProposeError, RangeId, Ranges, Store};
-use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use super::Leaseholder;
-use super::commit::{TxnIdentity, changed_leaseholder};
-use super::latch::LatchGuard;
+use super::commit::TxnIdentity;
+use super::debts::Owed;
 use super::record::TxnRecord;
-use super::tenure::after;
-use crate::TxnError;
 
 /// Why effects that were made here are taken apart without an error.
 const OWN: &str = "its own effects are well-formed";
 
-/// Between two attempts to pay what a commit owes.
-const TRY_AGAIN: Duration = Duration::from_millis(20);
-
-/// Records are gathered for so long before they go.
-const REMOVE_EVERY: Duration = Duration::from_millis(20);
-
-/// Bytes of a command beside those of its locks and records, for each of them.
-const WRITE_FRAME: usize = 8;
+/// Bytes of a command beside those of its versions, locks and records, for each of them.
+pub(super) const WRITE_FRAME: usize = 8;
 
 /// What came of effects that were to be replicated.
 pub(super) struct Replicated {
@@ -71,23 +57,6 @@ impl From<Result<(), ProposeError>> for Replicated {
     fn from(outcome: Result<(), ProposeError>) -> Replicated {
         Replicated { outcome, left: None }
     }
-}
-
-/// Versions of a transaction that has committed, which their ranges do not have yet.
-pub(super) struct Owed {
-    writes: Vec<VersionWrite>,
-    /// What removes its record, unless other crews need that.
-    removal: Option<RawWrite>,
-    _keeps_crew: OwnedRwLockReadGuard<()>,
-}
-
-/// What a leaseholder knows of its commits over ranges.
-#[derive(Default)]
-pub(super) struct Debts {
-    /// Shared by those that owe something: who splits a range apart waits for them.
-    pub(super) crew: Arc<RwLock<()>>,
-    /// Removals of the records of those that have paid.
-    paid: Mutex<Vec<RawWrite>>,
 }
 
 /// Replicates and applies effects wherever their keys are. With a `commit` all or nothing of them takes effect; without one each
@@ -134,7 +103,7 @@ fn is_held(store: &Store, range: RangeId, lease: Lease) -> bool {
 }
 
 /// Proposes effects that one range has all keys of to that one; else gives them back.
-async fn propose_whole(
+pub(super) async fn propose_whole(
     store: &Store,
     lease: Lease,
     mut effects: Effects,
@@ -163,14 +132,17 @@ pub(super) async fn propose_apart(store: &Store, lease: Lease, effects: Effects)
     if bytes > MAX_COMMAND_BYTES {
         return Err(ProposeError::TooLarge { bytes, limit: MAX_COMMAND_BYTES });
     }
-    let records = std::mem::take(&mut effects.local);
-    propose_parts(store, lease, effects).await?;
-    for record in records {
-        let effects = Effects { format: EFFECTS_FORMAT, local: vec![record], ..Effects::default() };
-        let left = propose_whole(store, lease, effects).await?;
-        assert!(left.is_none(), "one range has the key");
+    let local = std::mem::take(&mut effects.local);
+    let records = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };
+    for effects in [effects, records].into_iter().filter(|effects| !does_nothing(effects)) {
+        propose_parts(store, lease, effects).await?;
     }
     Ok(())
+}
+
+/// Whether effects are empty: then they belong to no range.
+pub(super) fn does_nothing(effects: &Effects) -> bool {
+    *effects == Effects { format: effects.format, ..Effects::default() }
 }
 
 /// Proposes all ranges' parts at once. Unless the error is [`ProposeError::Ambiguous`], one of them is certainly not applied.
@@ -320,89 +292,5 @@ async fn commit_over_ranges(
             Some(refused) => writes = refused.writes,
             None => return Ok(Some(Owed { writes: owed, removal, _keeps_crew: keeps_crew })),
         }
-    }
-}
-
-impl Leaseholder {
-    /// Pays what a commit over several ranges owes, then releases its latches.
-    pub(super) async fn finish(self: &Arc<Leaseholder>, owed: Owed, latch: Option<LatchGuard>) {
-        let Owed { mut writes, removal, _keeps_crew } = owed;
-        if self.faults.half_commits {
-            writes.clear();
-        }
-        if let Err(error) = self.pay(writes).await {
-            tracing::info!(%error, "what a commit owes is left to recovery");
-            return latch.into_iter().for_each(LatchGuard::poison);
-        }
-        drop(latch);
-        if let Some(removal) = removal {
-            self.remove_soon(removal);
-        }
-    }
-
-    /// Gives ranges versions that they lack, whose keys nobody else writes meanwhile. Fails only when the tenure is over.
-    pub(super) async fn pay(&self, mut writes: Vec<VersionWrite>) -> Result<(), TxnError> {
-        while !writes.is_empty() {
-            let effects = Effects { format: EFFECTS_FORMAT, writes: writes.clone(), ..Effects::default() };
-            let Err(error) = propose_parts(&self.store, self.lease()?, effects).await else { break };
-            // Most replicas are out of reach for a moment.
-            tracing::debug!(%error, "what a commit owes is paid later");
-            self.store.env().runtime.sleep(TRY_AGAIN).await;
-            writes = self.unpaid(writes)?;
-        }
-        Ok(())
-    }
-
-    /// Those of some versions that were owed which their ranges still lack.
-    pub(super) fn unpaid(&self, owed: Vec<VersionWrite>) -> Result<Vec<VersionWrite>, TxnError> {
-        let (ranges, mut unpaid, mut value) = (self.store.ranges(), Vec::new(), Vec::new());
-        // What is another crew's by now was paid before it became that.
-        for write in owed.into_iter().filter(|write| self.has_key(&write.key)) {
-            let newest = mvcc::get(self.engine(), &write.key, Timestamp::MAX, &mut value)?.ts;
-            // Asked after the look (R4).
-            let collected = match self.keys {
-                None => self.store.thresholds(),
-                // Those of other crews do not wait for latches here.
-                Some(_) => thresholds::of_range(
-                    self.engine(),
-                    &ranges.find(&write.key).ok_or_else(changed_leaseholder)?.start,
-                )?,
-            };
-            if newest.max(collected.tombstone).max(collected.gc) < Timestamp(write.ts) {
-                unpaid.push(VersionWrite { supersedes: None, ..write });
-            }
-        }
-        Ok(unpaid)
-    }
-
-    /// Has a record removed together with those that come in the next moments.
-    fn remove_soon(self: &Arc<Leaseholder>, removal: RawWrite) {
-        let mut paid = self.debts.paid.lock();
-        paid.push(removal);
-        if paid.len() > 1 {
-            return;
-        }
-        drop(paid);
-        let alive = Arc::downgrade(self);
-        let task = async move {
-            let Some(leaseholder) = after(REMOVE_EVERY, &alive).await else { return };
-            let paid = std::mem::take(&mut *leaseholder.debts.paid.lock());
-            if let Err(error) = leaseholder.remove_records(&paid).await {
-                tracing::debug!(%error, "records of commits are left to recovery");
-            }
-        };
-        self.store.env().runtime.spawn("records of commits over ranges", Box::pin(task));
-    }
-
-    /// Has records removed, by few commands. Fails only when the tenure is over.
-    pub(super) async fn remove_records(&self, removals: &[RawWrite]) -> Result<(), TxnError> {
-        let longest = removals.iter().map(|removal| removal.encoded_len() + WRITE_FRAME).max().unwrap_or(1);
-        for local in removals.chunks(MAX_COMMAND_BYTES / 2 / longest) {
-            let effects = Effects { format: EFFECTS_FORMAT, local: local.to_vec(), ..Effects::default() };
-            while propose_parts(&self.store, self.lease()?, effects.clone()).await.is_err() {
-                self.store.env().runtime.sleep(TRY_AGAIN).await;
-            }
-        }
-        Ok(())
     }
 }

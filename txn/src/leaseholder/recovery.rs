@@ -139,7 +139,7 @@ pub async fn recover(
         }
         removals.push(TxnRecord::remove(&identity));
     }
-    leaseholder.remove_records(&removals).await?;
+    leaseholder.remove_records(removals).await?;
     Ok(going_on)
 }
 

@@ -17,6 +17,7 @@ use cairn_kv::mvcc::TxnId;
 
 use super::Leaseholder;
 use super::intent_holder::IntentHolder;
+use super::ranges::does_nothing;
 use crate::{CancelToken, TxnError};
 
 /// Between two commands others have so many times as long as the last one took, if there are any, up to a longest pause.
@@ -97,21 +98,23 @@ impl Leaseholder {
         !self.live.is_idle() || last > own && last.add_micros(AT_WORK_MICROS) > self.store.hlc().reading()
     }
 
-    /// Proposes effects that change nothing where they have taken effect before, for as long as the lease lasts: nobody else
-    /// resolves these intents until the next one.
+    /// Proposes effects until all of them are applied, for as long as the lease lasts: nobody else does until the next one. Their
+    /// versions are owed ([`super::debts`]); all else changes nothing where it has taken effect before.
     pub(super) async fn propose_until_done(
         self: &Arc<Leaseholder>,
-        effects: Effects,
+        mut effects: Effects,
     ) -> Result<(), TxnError> {
-        loop {
+        while !does_nothing(&effects) {
             let lease = self.lease()?;
             match self.propose(lease, effects.clone(), None, &CancelToken::default()).await {
                 Err(error @ (TxnError::Unavailable(_) | TxnError::Ambiguous(_))) if !self.is_over() => {
-                    tracing::debug!(%error, "intents are resolved later");
+                    tracing::debug!(%error, "what a transaction has left is tidied up later");
                     self.store.env().runtime.sleep(TRY_AGAIN).await;
+                    effects.writes = self.unpaid(std::mem::take(&mut effects.writes))?;
                 }
                 outcome => return outcome,
             }
         }
+        Ok(())
     }
 }

@@ -1,0 +1,95 @@
+//! What commits over several ranges cost.
+
+use std::sync::Arc;
+
+use cairn_txn::{Db, DbConfig, TxnOptions};
+
+use super::cluster::{Cluster, NODES};
+use super::{bytes, get};
+
+/// Starts the nodes, with a range that begins at `m`; returns the one with the lease.
+async fn up(cluster: &Cluster) -> (usize, Arc<Db>) {
+    let node = cluster.up().await;
+    let db = cluster.db(node).expect("it runs");
+    let splits = Arc::clone(&db);
+    cluster.on(node, async move { splits.split(&bytes("m")).await.expect("it leads") }).await;
+    cluster.sleep_ms(100).await;
+    (node, db)
+}
+
+/// Changes the key `a`, and another one.
+async fn commit(db: &Arc<Db>, other: &str) {
+    let mut txn = db.begin(TxnOptions::default());
+    for key in ["a", other] {
+        txn.get_for_update(key.as_bytes()).await.expect("locked");
+        txn.put(bytes(key), bytes(other)).await.expect("buffered");
+    }
+    txn.commit().await.expect("nobody else writes");
+}
+
+#[test]
+fn a_commit_over_ranges_costs_little_more_than_one_in_a_range() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let (node, db) = up(&cluster).await;
+        // Entries, syncs of all nodes, and milliseconds.
+        let so_far = || {
+            let syncs = (0..NODES).map(|node| cluster.db(node).expect("it runs").store().stats().syncs);
+            [db.store().stats().commits, syncs.sum(), cluster.now_ms()]
+        };
+        let mut costs = Vec::new();
+        for range in ['b', 'n'] {
+            let (before, db) = (so_far(), Arc::clone(&db));
+            let commits = async move {
+                for number in 0..200 {
+                    commit(&db, &format!("{range}{number}")).await;
+                }
+            };
+            cluster.on(node, commits).await.expect("it runs");
+            cluster.sleep_ms(50).await;
+            let after = so_far();
+            costs.push([0, 1, 2].map(|at| after[at] - before[at]));
+        }
+        println!("entries, syncs, ms, in one range and over two: {costs:?}");
+        assert!((0..3).all(|at| costs[1][at] * 4 <= costs[0][at] * 5), "{costs:?}");
+        assert_eq!(db.describe_unfinished(), "");
+    });
+}
+
+#[test]
+fn who_wants_a_key_that_is_owed_has_it_paid_at_once() {
+    let cluster = Cluster::new(2, DbConfig::default());
+    cluster.run(async {
+        let (node, db) = up(&cluster).await;
+        let writes = Arc::clone(&db);
+        cluster.on(node, async move { commit(&writes, "n").await }).await.expect("it runs");
+        let begun = cluster.now_ms();
+        let found = cluster.on(node, async move { get(&db, "n").await.expect("readable") }).await;
+        assert_eq!(found, Some(Some(bytes("n"))));
+        let took = cluster.now_ms() - begun;
+        assert!(took < 10, "{took} ms");
+    });
+}
+
+#[test]
+fn a_commit_over_two_crews_takes_two_entries_of_each() {
+    let cluster = Cluster::new(3, DbConfig::default());
+    cluster.run(async {
+        let node = cluster.up().await;
+        cluster.split_apart(&bytes("m"), (node + 1) % NODES).await;
+        cluster.sleep_ms(100).await;
+        let db = cluster.db(node).expect("it runs");
+        let (before, writes) = (db.store().stats().commits, Arc::clone(&db));
+        let commits = async move {
+            for number in 0..100 {
+                commit(&writes, &format!("n{number}")).await;
+            }
+        };
+        cluster.on(node, commits).await.expect("it runs");
+        cluster.sleep_ms(100).await;
+        // Records go together.
+        let entries = db.store().stats().commits - before;
+        println!("{entries} entries");
+        assert!(entries <= 450, "{entries}");
+    });
+}
