@@ -128,7 +128,10 @@ impl Leaseholder {
     }
 
     /// Has records removed. Fails only when the tenure is over.
-    pub(super) async fn remove_records(self: &Arc<Leaseholder>, removals: Vec<RawWrite>) -> Result<(), TxnError> {
+    pub(super) async fn remove_records(
+        self: &Arc<Leaseholder>,
+        removals: Vec<RawWrite>,
+    ) -> Result<(), TxnError> {
         for local in by_commands(removals) {
             self.propose_until_done(Effects { format: EFFECTS_FORMAT, local, ..Effects::default() }).await?;
         }

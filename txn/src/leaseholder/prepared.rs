@@ -787,9 +787,10 @@ async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended:
     let spans = leaseholder.own_parts(first, &behind(last).into());
     let end = resolution(&prepared.identity.txn_id, &spans, (Timestamp(commit_ts), &ignored));
     let mut known = if is_replaced { None } else { replace(commit_ts != 0) };
-    while !is_replaced && let Err(error) =
-        propose_apart(&leaseholder.store, leaseholder.lease, known.take().unwrap_or_else(|| end.clone()))
-            .await
+    while !is_replaced
+        && let Err(error) =
+            propose_apart(&leaseholder.store, leaseholder.lease, known.take().unwrap_or_else(|| end.clone()))
+                .await
     {
         if leaseholder.is_over() {
             return latch.poison();
