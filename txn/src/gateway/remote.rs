@@ -184,6 +184,11 @@ impl RemoteLeaseholder {
         self.captain
     }
 
+    /// Whether it is known here that the crew is no more.
+    pub fn has_ended(&self) -> bool {
+        self.captain != FIRST_RANGE && self.store.known().has_ended(self.captain)
+    }
+
     /// The nodes that may have the lease.
     pub fn set_contacts(&self, nodes: Vec<NodeId>) {
         *self.contacts.lock() = nodes;
@@ -465,7 +470,7 @@ impl RemoteLeaseholder {
                     reason
                 }
             };
-            if self.captain != FIRST_RANGE && self.store.known().has_ended(self.captain) {
+            if self.has_ended() {
                 return Err(Failed::Elsewhere);
             }
             let now = env.clock.monotonic_nanos();

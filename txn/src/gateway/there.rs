@@ -142,7 +142,8 @@ impl There {
     pub(super) fn start_over(&mut self) -> bool {
         (self.rows, self.locked, self.later, self.lease) = (None, None, None, Some(0));
         self.points.1.clear();
-        !self.session.has_ended()
+        // Of a crew that has ended nobody is left to say that the session is lost.
+        !self.session.has_ended() && !self.link().has_ended()
     }
 
     /// What others have committed into the watched span, as the last answer said.
