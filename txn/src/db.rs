@@ -604,17 +604,26 @@ impl Db {
     pub(crate) async fn lock_tables(&self, cancel: &CancelToken) -> Result<Vec<Vec<LockEntry>>, TxnError> {
         let mut tables = Vec::new();
         for crew in self.crews() {
-            tables.push(match crew.target() {
-                Target::Local(leaseholder) => leaseholder.locks.list(),
-                Target::Remote(link) => {
-                    match link.look(None, Body::AskLocks(Draw {}), None, cancel).await?.outcome {
-                        Outcome::Locks(locks) => locks.into(),
-                        _ => return Err(malformed()),
-                    }
-                }
-            });
+            tables.push(self.lock_table(&crew, cancel).await?);
         }
         Ok(tables)
+    }
+
+    /// The same of one crew.
+    pub(crate) async fn lock_table(
+        &self,
+        crew: &Crew,
+        cancel: &CancelToken,
+    ) -> Result<Vec<LockEntry>, TxnError> {
+        match crew.target() {
+            Target::Local(leaseholder) => Ok(leaseholder.locks.list()),
+            Target::Remote(link) => {
+                match link.look(None, Body::AskLocks(Draw {}), None, cancel).await?.outcome {
+                    Outcome::Locks(locks) => Ok(locks.into()),
+                    _ => Err(malformed()),
+                }
+            }
+        }
     }
 
     /// Whether somebody has locked an object against all others, so that a read must not go without a lock. Only this

@@ -10,7 +10,7 @@
 //! It comes to rest: what is cut has something in it, and what ends has not.
 //!
 //! **Transactions.** One that has locks on keys that leave cannot go on, as it could behind a lease that moves. So no crew is cut while a transaction has
-//! had locks there for a tenth of a look: those that are hit are short. And none joins another one in which anybody has a lock.
+//! had locks there for a tenth of a look: those that are hit are short. And none joins another one while anybody has a lock in either.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -113,8 +113,11 @@ impl Parting {
             return Ok(false);
         }
         if let Some(captain) = heir(leaseholder)? {
-            let gains = db.crew(captain).leaseholder();
-            if gains.is_none_or(|gains| gains.holders.is_empty() && gains.locks.list().is_empty()) {
+            let (gains, never) = (db.crew(captain), CancelToken::default());
+            // Before the lease goes there: while it waited, it would be sent away for balance again and again.
+            let is_unlocked = db.lock_table(&gains, &never).await?.is_empty();
+            let is_free = |at: &Leaseholder| at.holders.is_empty() && at.locks.list().is_empty();
+            if is_unlocked && is_free(leaseholder) && gains.leaseholder().is_none_or(|at| is_free(&at)) {
                 leaseholder.regroup(&Regroup { span: Span::default(), captain }).await?;
             }
             return Ok(true);
