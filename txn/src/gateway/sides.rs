@@ -98,8 +98,14 @@ impl Txn {
     fn turn_to_keys(&mut self, captain: RangeId) -> Result<(), TxnError> {
         self.turn(captain)?;
         let may_miss = !self.wants_snapshot && !self.is_drawn_everywhere() && self.options.as_of.is_none();
-        if may_miss && self.read_ts <= self.db.store().known().regrouped() {
-            self.is_readable = false;
+        if may_miss {
+            let (known, read_ts) = (self.db.store().known(), self.read_ts);
+            // A snapshot that moves may fail: not for what other crews have got.
+            if read_ts <= known.regrouped()
+                && known.iter().any(|range| range.captain() == captain && read_ts.0 <= range.since)
+            {
+                self.is_readable = false;
+            }
         }
         Ok(())
     }
