@@ -215,7 +215,9 @@ impl Txn {
         let (db, cancel, expected) = (&self.db, &self.options.cancel, self.expected);
         loop {
             let known = db.store().known();
-            let crews = if of_all { db.crews() } else { vec![db.crew(self.captain)] };
+            // By the same knowledge as their keys: else those of one that has just ended are asked of nobody.
+            let captains = if of_all { known.captains() } else { std::slice::from_ref(&self.captain) };
+            let crews: Vec<_> = captains.iter().map(|captain| db.crew(*captain)).collect();
             // Together they have all keys, or there is a crew that is not known here.
             let keys = |captain| if of_all { known.of_crew(captain) } else { Vec::new() };
             let expected_at = |captain| expected.map(|planned| db.expected_at(captain, planned));
