@@ -97,6 +97,8 @@ impl Leaseholder {
         self.gateways.announce(&announced, &self.live, nanos);
         // Where that cannot be read it may be.
         if self.is_expelled(gateway).unwrap_or(true) && !self.faults.resume_unsure {
+            // It has not heard of it, and has to go on as another one: else it loses its sessions with every lease. It has none here.
+            drop(self.gateways.expel(gateway));
             return Vec::new();
         }
         sessions.into_iter().map(|open| (gateway, open)).collect()
