@@ -438,6 +438,8 @@ impl RemoteLeaseholder {
                         match step {
                             // It was looked for there, so it did not take effect, nor will it.
                             Some(step) if step.commits => return Err(Failed::NoSession),
+                            // Whatever it did has gone with its session.
+                            Some(step) if !step.binds => return Err(Failed::NoSession),
                             Some(_) => return Err(unknown.map_or(Failed::NoSession, Failed::Unknown)),
                             None => {}
                         }
@@ -514,7 +516,8 @@ impl RemoteLeaseholder {
     /// Takes note of an answer; false: it counts for nothing.
     fn settle(&self, step: Option<&SentStep>, reply: &Reply, sent_nanos: u64) -> bool {
         let mut sessions = self.sessions.lock();
-        if !matches!(reply.outcome, Outcome::GatewayGone(_)) {
+        // What has become of a commit is also told to who was taken for dead.
+        if !matches!(reply.outcome, Outcome::GatewayGone(_)) && !step.is_some_and(|step| step.commits) {
             sessions.heard(reply.lease, sent_nanos);
         }
         sessions.settle(step, reply.lease, &reply.outcome)

@@ -475,7 +475,7 @@ fn a_node_that_hears_nothing_keeps_no_row_from_others() {
                 cluster.now_ms() - begun
             };
             let (locked, waited) = futures_util::join!(txn.get_for_update(b"b"), waits);
-            assert!(locked.is_err(), "its transaction is over");
+            assert!(matches!(locked, Err(TxnError::Retry { .. })), "it may run again: {locked:?}");
             assert!(waited < 1_200, "seed {seed}: {waited} ms");
             put_again(&remote, "a", "2").await.expect("it goes on as another one");
         });
