@@ -48,7 +48,14 @@ impl Db {
         let found = ranges.find(at).cloned().expect("they have all keys");
         if found.start == *at && found.is_captain() {
             // It may have come about by itself.
-            return self.patiently(cancel, || self.split(at)).await;
+            self.patiently(cancel, || self.split(at)).await?;
+            // Or by an attempt that ended before it had all its ranges.
+            let behind = ranges.iter().filter(|range| range.start > *at).take_while(|range| {
+                let is_within = !range.end.is_empty() && range.end <= *end;
+                is_within && !range.is_captain() && range.boundary() != Boundary::Asked
+            });
+            let Some(last) = behind.last().filter(|last| last.captain() != found.range) else { return Ok(()) };
+            return self.fill_crew(last.captain(), &Span { start: at.clone(), end: last.end.clone() }, cancel).await;
         }
         self.check_may_part(at)?;
         if ranges.captains().len() >= MOST_CREWS {

@@ -84,6 +84,21 @@ fn crews_become_one_wherever_they_are_led_and_whoever_asks() {
     }
 }
 
+#[test]
+fn a_crew_that_was_left_half_made_is_finished_by_who_asks_again() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let db = cluster.db(leader).expect("it runs");
+        db.split(&bytes("x")).await.expect("split");
+        db.store().split_for(&bytes("m"), cairn_raft::Boundary::Size).await.expect("split");
+        cluster.split_apart(&bytes("f"), leader).await;
+        assert_eq!(bounds(&cluster, leader), ["f", "m"]);
+        lead_apart(&cluster, leader, "f", "x").await;
+        assert_eq!(bounds(&cluster, leader), ["f", "x"]);
+    });
+}
+
 /// Its snapshot was drawn where the clock is behind that of the crew which had the key.
 #[test]
 fn nobody_misses_what_a_crew_that_has_ended_had_acknowledged() {
