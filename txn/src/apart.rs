@@ -195,6 +195,7 @@ impl Db {
     }
 
     /// The captain of the crew that one which this node leads is to become a part of, as soon as it has its replicas on the same nodes.
+    /// Its own, while another one is to become a part of it.
     pub fn joins(&self, captain: RangeId) -> Option<RangeId> {
         let (joins, asked) = (*self.named_crew(captain)?.leaseholder()?.joins.lock())?;
         let is_wanted = self.store().env().clock.monotonic_nanos() < asked + PATIENCE.as_nanos() as u64;
@@ -232,6 +233,10 @@ impl Leaseholder {
     /// go; its captain does, if that is among them.
     pub(crate) async fn regroup(&self, Regroup { span, captain }: &Regroup) -> Result<(), TxnError> {
         let (lease, ranges) = (self.lease()?, self.store.ranges());
+        if *captain == self.captain {
+            self.awaits_another();
+            return Ok(());
+        }
         let own = ranges.iter().filter(|range| range.captain() == self.captain);
         let own = own.filter(|range| in_span(&range.start, &span.start, &span.end));
         let mut going: Vec<RangeId> = own.map(|range| range.range).collect();
@@ -243,6 +248,15 @@ impl Leaseholder {
         if members(self.captain) != members(*captain) {
             if *span == Span::default() {
                 *self.joins.lock() = Some((*captain, self.store.env().clock.monotonic_nanos()));
+                // Else the votes that come to its nodes would drive it to others, and so on.
+                let gains = self.db.upgrade().ok_or_else(changed_leaseholder)?.crew(*captain);
+                match gains.target() {
+                    Target::Local(leaseholder) => leaseholder.awaits_another(),
+                    Target::Remote(link) => {
+                        let body = Body::Regroup(Regroup { span: Span::default(), captain: *captain });
+                        link.look(None, body, None, &CancelToken::default()).await?;
+                    }
+                }
             }
             return Err(TxnError::Unavailable("the two crews are not on the same nodes yet".into()));
         }
@@ -256,6 +270,16 @@ impl Leaseholder {
             going.retain(|range| *range != self.captain);
         }
         self.gives_keys_away(self.store.regroup(going, lease, *captain)).await
+    }
+
+    /// Another crew is on its way to the nodes of this one, which stays where it is, unless it is on such a way itself.
+    fn awaits_another(&self) {
+        let now = self.store.env().clock.monotonic_nanos();
+        let mut joins = self.joins.lock();
+        let wish: Option<(RangeId, u64)> = *joins;
+        if wish.is_none_or(|(other, asked)| other == self.captain || now >= asked + PATIENCE.as_nanos() as u64) {
+            *joins = Some((self.captain, now));
+        }
     }
 
     /// Has the node `to` lead this crew.
