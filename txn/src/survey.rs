@@ -25,6 +25,9 @@ const SURVEY_EVERY: Duration = Duration::from_secs(1);
 /// The same while there are keys of which it has heard nothing.
 const SURVEY_SOON: Duration = Duration::from_millis(100);
 
+/// For so long answers are waited for.
+const PATIENCE: Duration = Duration::from_secs(1);
+
 /// Bytes of ranges that have no replica here, as their leaseholders have said.
 pub(crate) type Sizes = BTreeMap<RangeId, u64>;
 
@@ -48,7 +51,13 @@ impl Db {
                 self.sizes.lock().extend(sizes);
             }
         });
-        join_all(asked.collect::<Vec<_>>()).await;
+        let answered = join_all(asked.collect::<Vec<_>>());
+        // A node that hangs is not silent at once, and never to one without replicas.
+        tokio::select! {
+            biased;
+            _ = answered => {}
+            () = store.env().runtime.sleep(PATIENCE) => {}
+        }
         let known: BTreeSet<RangeId> = store.known().iter().map(|range| range.range).collect();
         self.sizes.lock().retain(|range, _| known.contains(range));
         // Transactions have to look whose a key is from now on, if there are several crews.
