@@ -410,7 +410,12 @@ impl Core {
         };
         let goes = match self.replicas.get(&told.taken_in_by) {
             Some(into) => is_past(into.descriptor()),
-            None => inner.known().get(told.taken_in_by).is_some_and(is_elsewhere),
+            // By its keys: that one may have been taken in, too.
+            None => {
+                let known = inner.known();
+                let own = self.replicas.get(&told.range);
+                own.and_then(|own| known.find(&own.descriptor().start)).is_some_and(is_elsewhere)
+            }
         };
         if goes {
             self.removals.push(told.range);
