@@ -54,8 +54,12 @@ impl Db {
                 let is_within = !range.end.is_empty() && range.end <= *end;
                 is_within && !range.is_captain() && range.boundary() != Boundary::Asked
             });
-            let Some(last) = behind.last().filter(|last| last.captain() != found.range) else { return Ok(()) };
-            return self.fill_crew(last.captain(), &Span { start: at.clone(), end: last.end.clone() }, cancel).await;
+            let Some(last) = behind.last().filter(|last| last.captain() != found.range) else {
+                return Ok(());
+            };
+            return self
+                .fill_crew(last.captain(), &Span { start: at.clone(), end: last.end.clone() }, cancel)
+                .await;
         }
         self.check_may_part(at)?;
         if ranges.captains().len() >= MOST_CREWS {
@@ -277,7 +281,9 @@ impl Leaseholder {
         let now = self.store.env().clock.monotonic_nanos();
         let mut joins = self.joins.lock();
         let wish: Option<(RangeId, u64)> = *joins;
-        if wish.is_none_or(|(other, asked)| other == self.captain || now >= asked + PATIENCE.as_nanos() as u64) {
+        if wish
+            .is_none_or(|(other, asked)| other == self.captain || now >= asked + PATIENCE.as_nanos() as u64)
+        {
             *joins = Some((self.captain, now));
         }
     }

@@ -28,6 +28,7 @@ impl Core {
         let removals = std::mem::take(&mut self.removals);
         let installs = std::mem::take(&mut self.installs);
         let any = !removals.is_empty() || !installs.is_empty();
+        self.remember_removals(inner, &removals).await?;
         for range in removals {
             self.remove(inner, range).await?;
         }
@@ -89,9 +90,10 @@ impl Core {
             }
             return Ok(());
         }
+        self.remember_removals(inner, &over).await?;
         let mut removed = Vec::with_capacity(over.len());
         for taken_in in over {
-            removed.push((taken_in, self.begin_removal(inner, taken_in).await?));
+            removed.push((taken_in, self.begin_removal(inner, taken_in)));
         }
         if !self.has_flushed_bounds(inner, range)? {
             flush_engine(&*inner.env.runtime, &inner.engine).await?;
@@ -175,30 +177,41 @@ impl Core {
         if !self.replicas.contains_key(&range) {
             return Ok(());
         }
-        let marker = self.begin_removal(inner, range).await?;
+        let marker = self.begin_removal(inner, range);
         self.new_record().marker(range, &marker);
         self.write(inner).await?;
         self.end_removal(inner, range, marker)
     }
 
-    /// What comes before the marker of a removal, which is returned, is in the log.
-    async fn begin_removal(&mut self, inner: &Inner, range: RangeId) -> Result<Marker> {
+    /// Flushes what is remembered of those of some replicas that are here, and are about to go. Once for all: no range goes on meanwhile.
+    async fn remember_removals(&mut self, inner: &Inner, ranges: &[RangeId]) -> Result<()> {
+        if !ranges.iter().any(|range| self.replicas.contains_key(range)) {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::default();
+        for &range in ranges {
+            let Some(replica) = self.replicas.get(&range) else { continue };
+            let descriptor = (**replica.descriptor()).clone();
+            let removed = RemovedReplica { replica: replica.id(), descriptor };
+            batch.put(Cf::Local, local_keys::removed_replica(range), removed.encode_to_vec());
+            self.removed.insert(range, removed);
+        }
+        inner.engine.write(&batch)?;
+        // With that go their bounds, which recovery needs behind the markers.
+        flush_engine(&*inner.env.runtime, &inner.engine).await
+    }
+
+    /// What comes before the marker of a removal that is remembered is in the log. The marker is returned.
+    fn begin_removal(&mut self, inner: &Inner, range: RangeId) -> Marker {
         let replica = &self.replicas[&range];
         let captain = replica.captain();
         tracing::info!(range, replica = replica.id(), "a replica is removed");
-        let removed = RemovedReplica { replica: replica.id(), descriptor: (**replica.descriptor()).clone() };
-        let mut batch = WriteBatch::default();
-        batch.put(Cf::Local, local_keys::removed_replica(range), removed.encode_to_vec());
-        inner.engine.write(&batch)?;
-        self.removed.insert(range, removed);
-        // With that go its bounds, which recovery needs behind the marker.
-        flush_engine(&*inner.env.runtime, &inner.engine).await?;
         // What it has taken in is flushed with its bounds.
         for ended in self.ended.values_mut() {
             ended.merge = ended.merge.filter(|(into, _)| *into != range);
         }
         self.stop_serving(inner, captain);
-        Ok(Marker::Remove { number: inner.desk.number(inner.hlc.reading().0) })
+        Marker::Remove { number: inner.desk.number(inner.hlc.reading().0) }
     }
 
     /// What comes behind it.
