@@ -341,7 +341,7 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
         }
         Ok(())
     });
-    outcome.map_err(|what| format!("seed {seed}: {what}"))?;
+    outcome.map_err(|what| format!("seed {seed}: {what}{}", describe(world)))?;
     let serving = world.serving()[0];
     let descriptor = world.store(serving).and_then(|store| store.descriptor(FIRST_RANGE)).expect("it serves");
     if descriptor.replicas.iter().any(|r| !matches!(r.role(), ReplicaRole::Voter | ReplicaRole::Learner)) {
@@ -383,6 +383,7 @@ fn describe(world: &World) -> String {
             told += &format!(
                 "\n{node}: {id} {start:?}..{end:?}, generation {generation}, applied {applied:?}, led by {leader:?}"
             );
+            told += &format!(", crew {} since {}, {:?}", range.captain(), range.since, range.roll);
             if store.lease(id).is_some() {
                 told += &format!(": {:?}", world.run(store.progress(id)));
             }
