@@ -5,6 +5,7 @@ Usage: run.py BINARY FOLDER [SPEC…]
 
 FOLDER is src/test/isolation of PostgreSQL 15's sources (`apt-get source postgresql-15`); Debian's postgresql-15 has the
 tester. Sessions begin in READ COMMITTED, as there. What differs is left in FOLDER/results, for `diff` with FOLDER/expected.
+`differing.txt` says which specs differ, and why; the run fails where that is not true any more.
 """
 
 import contextlib
@@ -16,6 +17,7 @@ import sys
 import tempfile
 
 TESTER = "/usr/lib/postgresql/15/lib/pgxs/src/test/isolation/isolationtester"
+DIFFERING = pathlib.Path(__file__).with_name("differing.txt")
 # Some specs name it.
 DATABASE = "isolation_regression"
 # Seconds: for a whole spec, and half of what a step may wait.
@@ -63,18 +65,31 @@ def is_as_expected(folder, name, found):
     return False
 
 
+def reasons():
+    """Why specs differ, by their names."""
+    lines = [line for line in DIFFERING.read_text().splitlines() if line and not line.startswith("#")]
+    return dict(line.split(maxsplit=1) for line in lines)
+
+
 def main():
     binary, folder, *names = sys.argv[1:]
     folder = pathlib.Path(folder)
     names = names or re.findall(r"^test: (\S+)", (folder / "isolation_schedule").read_text(), re.M)
     (folder / "results").mkdir(exist_ok=True)
-    same = 0
+    known, same, surprises = reasons(), 0, []
     with node(binary) as port:
         for name in names:
             is_same = is_as_expected(folder, name, output(port, folder / "specs" / f"{name}.spec"))
             same += is_same
-            print(f"{name}: {'the same' if is_same else 'DIFFERS'}", flush=True)
+            if is_same == (name in known):
+                surprises.append(name)
+                verdict = "THE SAME, THOUGH LISTED" if is_same else "DIFFERS, THOUGH NOT LISTED"
+            else:
+                verdict = "the same" if is_same else f"differs: {known[name]}"
+            print(f"{name}: {verdict}", flush=True)
     print(f"{same} of {len(names)} are the same")
+    if surprises:
+        sys.exit(f"not as {DIFFERING.name} says: {', '.join(surprises)}")
 
 
 if __name__ == "__main__":
