@@ -40,7 +40,7 @@ pub struct Sizing {
     pub busy: u64,
     /// A crew whose ranges have more bytes becomes two, where there are more than three nodes (default 8 GiB).
     pub crew_bytes: u64,
-    /// So does one that is busy, where that helps (default true).
+    /// So does one that is busy there, where that helps (default true).
     pub parts_busy: bool,
     /// Between two looks (default 1 s).
     pub look_every: Duration,

@@ -1,11 +1,13 @@
 //! When a crew becomes two by itself, and when one ends.
 //!
-//! Both end leases ([`crate::apart`]), and a commit over crews takes twice as long. So it is done seldom, and not in doubt:
+//! Both end leases ([`crate::apart`]), and a commit over crews takes twice as long. So it is done seldom, and not in doubt. On three nodes no crew is cut: each would go on to
+//! apply all writes, and what reads several rows would ask two leaseholders for good. On more:
 //!
 //! - **A busy crew** is cut where its commits halve, if hardly any has written, read or locked on both sides, and at least half come from other nodes:
 //!   else clients that sit with the leaseholder would lose more than anybody gains. Only while there are fewer crews than nodes.
-//! - **A large crew** is cut in the middle, where there are nodes to spread it over.
-//! - **A crew ends** that nobody has asked for, or whose table is gone, when nothing is left in it.
+//! - **A large crew** is cut in the middle.
+//!
+//! **A crew ends** that nobody has asked for, or whose table is gone, when nothing is left in it.
 //!
 //! It comes to rest: what is cut has something in it, and what ends has not.
 //!
@@ -123,11 +125,12 @@ impl Parting {
             return Ok(true);
         }
         let (crews, nodes) = (store.known().captains().len(), others.len() + 1);
-        let mut part = None;
-        if crews < MOST_UNASKED && nodes > REPLICAS {
-            part = large_part(&chart.sizes(), sizing.crew_bytes, lowest).map(|span| (span, Boundary::Size));
+        if crews >= MOST_UNASKED || nodes <= REPLICAS {
+            return Ok(false);
         }
-        if part.is_none() && crews < MOST_UNASKED.min(nodes) && self.busy >= SUSTAINED {
+        let mut part =
+            large_part(&chart.sizes(), sizing.crew_bytes, lowest).map(|span| (span, Boundary::Size));
+        if part.is_none() && crews < nodes && self.busy >= SUSTAINED {
             self.busy = 0;
             let (written, reached) = (leaseholder.samples.since(0), leaseholder.reaches.samples.since(0));
             part = busy_part(&written, &reached, lowest).map(|span| (span, Boundary::Load));

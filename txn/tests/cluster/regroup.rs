@@ -181,11 +181,20 @@ fn a_crew_ends_behind_its_table_once_nobody_has_a_lock() {
     });
 }
 
+fn hear_of_fourth_node(cluster: &Cluster) {
+    for node in 0..NODES {
+        let others = (0..=NODES).filter(|other| *other != node).map(id);
+        cluster.db(node).expect("it runs").set_contacts(others.collect());
+    }
+}
+
 /// What busy clients do.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Load {
     /// Each writes one row, at any node.
     Rows,
+    /// The same where there are three nodes only.
+    OnThree,
     /// The same at the leaseholder.
     Near,
     /// They read another one before.
@@ -196,10 +205,13 @@ enum Load {
 
 #[test]
 fn a_busy_crew_becomes_two_only_where_that_helps_and_hurts_nobody() {
-    for load in [Load::Rows, Load::Near, Load::Reading, Load::BesideLock] {
+    for load in [Load::Rows, Load::OnThree, Load::Near, Load::Reading, Load::BesideLock] {
         let cluster = Cluster::new(2, config(Sizing { busy: 400, ..Sizing::default() }));
         cluster.run(async {
             let first = cluster.up().await;
+            if load != Load::OnThree {
+                hear_of_fourth_node(&cluster);
+            }
             let mut long = cluster.db((first + 1) % NODES).expect("it runs").begin(TxnOptions::default());
             if load == Load::BesideLock {
                 long.get_for_update(b"m.rows999x").await.expect("nobody has it");
@@ -252,10 +264,7 @@ fn a_large_crew_becomes_several_where_there_are_more_than_three_nodes() {
         cluster.on(node, write(Arc::clone(&db), rows('m', 600), Some("1234567"))).await.expect("it runs");
         cluster.sleep_ms(40 * LOOK_MS).await;
         assert_eq!(bounds(&cluster, node), [""; 0]);
-        for node in 0..NODES {
-            let others = (0..=NODES).filter(|other| *other != node).map(id);
-            cluster.db(node).expect("it runs").set_contacts(others.collect());
-        }
+        hear_of_fourth_node(&cluster);
         cluster.on(node, write(Arc::clone(&db), rows('a', 1), Some("1"))).await.expect("it runs");
         cluster.sleep_ms(60 * LOOK_MS).await;
         let found = bounds(&cluster, node);
