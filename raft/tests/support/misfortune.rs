@@ -312,8 +312,10 @@ pub fn misfortune(world: &World, moves: bool) -> Result<Run, String> {
             let rng = SimRng::stream(seed, "regrouper");
             while world.regroups && world.now_ms() < end - 3_600 {
                 world.sleep(rng.between(1, 30)).await;
-                let (node, key) = (rng.below(nodes as u64) as usize, *rng.choose(&KEYS));
-                if rng.one_in(8) {
+                let key = *rng.choose(&KEYS);
+                let leads = |node| Some((node, lease_for(&*world.store(node)?, key)?.0));
+                let Some((node, captain)) = (0..nodes).find_map(leads) else { continue };
+                if captain == FIRST_RANGE && rng.one_in(2) {
                     world.split_apart(node, &[key]).await;
                 } else if world.regroup(node, key, rng.choose::<&str>(&["a", KEYS[0], KEYS[1]])).await {
                     joins.set(joins.get() + 1);
