@@ -143,6 +143,10 @@ impl Core {
             let waits = !start.is_empty()
                 && inner.ranges().find(start).is_some()
                 && !inner.config.faults.overlapping_snapshots;
+            if let Some(other) = inner.ranges().find(start).filter(|other| waits && other.start == *start) {
+                // No split makes a range begin where another one does: one of them was taken in.
+                self.ask_whether_it_is(other.range);
+            }
             let Ok(message) = early.sent.message() else { continue };
             if let Some(answer) = self.answer_candidate(inner, (&terms, now), (from, &early.sent), &message) {
                 let sent = RangeMessage::new(range, 0, &answer);

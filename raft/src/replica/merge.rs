@@ -379,14 +379,18 @@ impl Core {
         let ranges = inner.ranges();
         let next = ranges.find(end).filter(|next| next.start == end && !next.is_captain());
         let Some(range) = next.map(|next| next.range) else { return };
-        if let Some(next) = self.replicas.get(&range) {
-            for store in next.peers() {
-                self.outgoing.entry(store).or_default().push(RangeMessage::ask(range, next.id()));
-            }
-        }
+        self.ask_whether_it_is(range);
         if let Some(next) = self.touch(range).filter(|next| next.raw.raft.state != StateRole::Follower) {
             next.steps_down(&inner.cluster.terms.read());
             self.leadership_changed(inner, range);
+        }
+    }
+
+    /// Has the replica of a range ask the others whether it still is one.
+    pub(crate) fn ask_whether_it_is(&mut self, range: RangeId) {
+        let Some(replica) = self.replicas.get(&range) else { return };
+        for store in replica.peers() {
+            self.outgoing.entry(store).or_default().push(RangeMessage::ask(range, replica.id()));
         }
     }
 
