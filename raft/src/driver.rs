@@ -187,7 +187,7 @@ pub(crate) struct Core {
     /// Internal work of the present batch.
     waiting: Vec<Reply>,
     /// How long a sync took lately.
-    sync_nanos: u64,
+    pub(crate) sync_nanos: u64,
     /// Messages to other stores.
     pub(crate) outgoing: BTreeMap<NodeId, Vec<RangeMessage>>,
     /// The ranges that the present batch has to do with: no others are stepped.

@@ -209,8 +209,8 @@ impl Core {
                 Some(None) => Turn::NotYet,
                 _ => Turn::Later,
             };
-            let silence = inner.config.liveness.support;
-            let is_quiet = replica.tick(&terms, now, silence, turn, || inner.env.rng.next_u64())?;
+            let (silence, draw) = (inner.config.liveness.support, || inner.env.rng.next_u64());
+            let is_quiet = replica.tick(&terms, now, silence, self.sync_nanos, turn, draw)?;
             replica.settle_leadership(&terms);
             if replica.asks_for_membership(now) {
                 // All whom it knows may have lost their replicas since.

@@ -433,6 +433,28 @@ fn a_node_whose_clock_is_off_stops_itself_and_the_others_go_on() {
     }
 }
 
+/// What a leader that was cut off had proposed does not come behind what the next one has written.
+fn a_deposed_leader_is_back(faults: Faults) {
+    let world = World::new(1, faults);
+    world.run(async {
+        let old = world.up().await;
+        world.isolate(old);
+        assert!(world.put(old, "k", "old", 50).await.is_none());
+        let next = world.replaced(old, 2_000).await;
+        world.write(next, "new").await;
+        world.network.heal();
+        world.sleep(2_000).await;
+        assert_eq!(support::read(&*world.machines[next].engine, "k").as_deref(), Some("new"));
+    });
+}
+
+#[test]
+fn a_planted_forwarding_of_proposals_is_found() {
+    a_deposed_leader_is_back(Faults::default());
+    let faults = Faults { forward_proposals: true, ..Faults::default() };
+    assert!(std::panic::catch_unwind(|| a_deposed_leader_is_back(faults)).is_err());
+}
+
 #[test]
 fn planted_bugs_are_found() {
     let none = Faults::default();
@@ -442,7 +464,6 @@ fn planted_bugs_are_found() {
         Faults { ignore_promises: true, ..none },
         Faults { lease_of_older_term: true, ..none },
         Faults { propose_twice: true, ..none },
-        Faults { forward_proposals: true, ..none },
     ] {
         let found = (0..200).find(|seed| {
             let run = std::panic::AssertUnwindSafe(|| misfortune(&World::new(*seed, faults), false));

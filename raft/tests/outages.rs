@@ -193,8 +193,8 @@ fn outages(seed: u64, sync_ms: u64) -> BTreeMap<Fault, Outage> {
     longest.into_inner()
 }
 
-/// Over many seeds no outage is longer than `limit_ms` says of its fault.
-fn search(sync_ms: u64, limit_ms: impl Fn(Fault) -> u64) {
+/// Over many seeds no outage is longer than `limit_ms`.
+fn search(sync_ms: u64, limit_ms: u64) {
     let mut longest = BTreeMap::<Fault, Outage>::new();
     for (fault, outage) in support::seeds(12).flat_map(|seed| outages(seed, sync_ms)) {
         let known = longest.entry(fault).or_default();
@@ -205,20 +205,19 @@ fn search(sync_ms: u64, limit_ms: impl Fn(Fault) -> u64) {
     for (fault, Outage { ms, what }) in &longest {
         println!("{fault:?}: {ms} ms, {what}");
     }
-    longest.retain(|fault, outage| outage.ms > limit_ms(*fault));
+    longest.retain(|_, outage| outage.ms > limit_ms);
     assert!(longest.is_empty(), "{longest:#?}");
 }
 
-/// Who is deaf, or waits for its disk, is supported for half a second more than who is silent.
 #[test]
 fn each_crew_is_served_again_within_a_second_and_all_know_by_whom() {
-    search(0, |fault| if matches!(fault, Fault::Deaf | Fault::Hang) { 1_300 } else { 1_000 });
+    search(0, 1_000);
 }
 
-/// An election takes longer than candidates would wait for it at first. A crew needs some twenty syncs, one after the other.
+/// An election takes longer than candidates would wait for it at first. A lease that moves as the fault comes adds to the outage.
 #[test]
 fn elections_come_to_an_end_where_syncs_are_slow() {
-    search(100, |_| 4_500);
+    search(100, 5_000);
 }
 
 /// The bound of its clock is not put as far ahead as if each sync took so long.

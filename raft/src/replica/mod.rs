@@ -532,32 +532,29 @@ impl Replica {
     }
 
     /// Time passes: campaigns where there is no leader, and keeps followers in touch that lack something.
-    /// `draw` gives 64 random bits. Whether there was nothing to do, and nothing but a message or the end of a promise
+    /// `sync_nanos` is what a sync took lately, `draw` gives 64 random bits. Whether there was nothing to do, and nothing but a message or the end of a promise
     /// can change that.
     pub(crate) fn tick(
         &mut self,
         terms: &Terms,
         now: Now,
         silence: Duration,
+        sync_nanos: u64,
         turn: Turn,
         draw: impl Fn() -> u64,
     ) -> Result<bool> {
         self.ticks += 1;
         if self.leads() {
-            let term = self.raw.raft.term;
             let mut is_quiet =
                 self.gives_way_to().is_none() && self.shipments.is_empty() && !is_joint(&self.descriptor);
-            if self.waits_in_vain(now) {
-                // Nobody has taken over. The next term is this one's again if nobody is faster.
-                self.raw.raft.become_follower(term, raft::INVALID_ID);
-            } else {
+            if !self.stops_waiting(now, sync_nanos) {
                 self.tell_again(now);
                 self.complete_change(terms, now);
                 is_quiet &= !self.speak(terms, now);
             }
             return Ok(is_quiet);
         }
-        self.consider_campaign(terms, now, silence, turn, draw)
+        self.consider_campaign(terms, now, silence, sync_nanos, turn, draw)
     }
 
     /// Sends a heartbeat to followers that lack entries, do not know what is committed, or have to say that they

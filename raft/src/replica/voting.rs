@@ -31,6 +31,9 @@ const TAKEOVER: Duration = Duration::from_millis(200);
 /// Ballots in a row for which the next one gets twice the time.
 const MOST_BALLOTS: u32 = 2;
 
+/// An election waits for so many syncs: the candidate's, a voter's, and those that are under way when its messages come.
+const SYNCS_OF_AN_ELECTION: u64 = 5;
+
 /// How long a replica believes in a leader that it does not hear, before it asks whether it is a replica at all.
 const ASK_AFTER: Duration = Duration::from_secs(5);
 
@@ -46,7 +49,7 @@ pub(crate) enum Turn {
     Usual,
     /// Only if nobody else does whose turn it is.
     Later,
-    /// Only if it knows more than who stands: its captain has no leader yet, who would have to be given the range.
+    /// Only if nobody else can win: its captain has no leader yet, who would have to be given the range.
     NotYet,
 }
 
@@ -98,10 +101,10 @@ pub(super) struct Voting {
     ballot: Option<Ballot>,
     /// The last term for which it has let another one go first.
     yielded: u64,
-    /// Before this time it does not stand: an election is under way.
-    still_until: u64,
-    /// Since it last stood somebody has, who lacks what is here.
-    knows_more: bool,
+    /// Before this time, and what slow disks add, it does not stand: an election is under way.
+    still_until: Option<u64>,
+    /// Nobody else may be able to win: one has stood who lacks what is here, or this one has given way in vain.
+    is_needed: bool,
     /// The term in which this replica has told another one to take over, and until when it waits for that.
     ceded: Option<Ceded>,
 }
@@ -117,8 +120,8 @@ impl Voting {
 
     /// The elections so far are over.
     fn has_leader(&mut self) {
-        (self.campaign_at, self.attempts, self.knows_more) = (None, 0, false);
-        (self.ballot, self.still_until) = (None, 0);
+        (self.campaign_at, self.attempts, self.is_needed) = (None, 0, false);
+        (self.ballot, self.still_until) = (None, None);
     }
 
     /// Its replica is the one that had `earlier`, in another state.
@@ -141,10 +144,16 @@ impl Replica {
         Some(ceded.to)
     }
 
-    /// Whether whoever was told to take over has not in time.
-    pub(super) fn waits_in_vain(&self, now: Now) -> bool {
-        let until = self.voting.ceded.map_or(u64::MAX, |ceded| ceded.until_nanos);
-        self.gives_way_to().is_some() && now.nanos >= until
+    /// Steps down if whoever was told to take over has not in time; whether it does.
+    pub(super) fn stops_waiting(&mut self, now: Now, sync_nanos: u64) -> bool {
+        let is_late = |ceded: Ceded| now.nanos >= ceded.until_nanos + SYNCS_OF_AN_ELECTION * sync_nanos;
+        let is_in_vain = self.gives_way_to().is_some() && self.voting.ceded.is_some_and(is_late);
+        if is_in_vain {
+            self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);
+            // The others are bound to it until it stands.
+            self.voting.is_needed = true;
+        }
+        is_in_vain
     }
 
     /// Gives the leadership, and with it the lease, to the replica on `store`; it must have all that is
@@ -161,7 +170,9 @@ impl Replica {
         let Some(to) = to.filter(|to| voters.contains(to)) else {
             return Err(format!("range {range} has no voter on store {store}"));
         };
-        if raft.prs().get(to).is_none_or(|progress| progress.matched < committed) {
+        // What a new leader knows to be committed may be much less than the other one has to get first.
+        let is_close = |matched| matched >= committed && raft.raft_log.match_term(matched, raft.term);
+        if !raft.prs().get(to).is_some_and(|progress| is_close(progress.matched)) {
             return Err(format!("the replica of range {range} on store {store} is behind"));
         }
         let until_nanos = now.nanos + TAKEOVER.as_nanos() as u64;
@@ -256,7 +267,7 @@ impl Replica {
             ((raft.raft_log.last_term(), raft.raft_log.last_index()), (asked.log_term, asked.index));
         if own > theirs {
             // That one may have no chance: this one need not wait its turn.
-            self.voting.knows_more |= raft.state != StateRole::Leader;
+            self.voting.is_needed |= raft.state != StateRole::Leader;
             return;
         }
         // Two that stand at once split the votes, so one goes first: once in a term, and not one that may be deaf.
@@ -264,7 +275,7 @@ impl Replica {
         let goes_first = !stands || own < theirs || asked.from < self.id;
         if goes_first && asked.term > raft.term.max(self.voting.yielded) && terms.supports(store).is_some() {
             self.voting.yielded = asked.term;
-            self.voting.still_until = self.voting.still_until.max(now.nanos + TAKEOVER.as_nanos() as u64);
+            self.voting.still_until = self.voting.still_until.max(Some(now.nanos + TAKEOVER.as_nanos() as u64));
             if stands {
                 raft.become_follower(raft.term, raft::INVALID_ID);
             }
@@ -273,7 +284,7 @@ impl Replica {
 
     /// Whether an election in which it has voted may still come to something. To stand meanwhile would void it, and with slow
     /// disks or busy processors each one after it: so each gets more time than the last.
-    fn awaits_ballot(&mut self, now: Now, draw: impl FnOnce() -> u64) -> bool {
+    fn awaits_ballot(&mut self, now: Now, slack: u64, draw: impl FnOnce() -> u64) -> bool {
         let raft = &self.raw.raft;
         // Whoever wins adds an entry of that term. Nobody is elected for the first one of a range that a split has made.
         let is_open = raft.vote != raft::INVALID_ID && raft.raft_log.last_term().max(FIRST_TERM) < raft.term;
@@ -283,9 +294,9 @@ impl Replica {
             let least = if raft.vote == self.id { STAGGER / 2 } else { TAKEOVER };
             let nanos = (least.as_nanos() as u64 + draw() % STAGGER.as_nanos() as u64) << failed;
             self.voting.ballot = Some(Ballot { term: raft.term, failed });
-            self.voting.still_until = now.nanos + nanos;
+            self.voting.still_until = Some(now.nanos + nanos);
         }
-        now.nanos < self.voting.still_until
+        self.voting.still_until.is_some_and(|until| now.nanos < until + slack)
     }
 
     /// Stands for election where there is no leader and no promise forbids it. `draw` gives 64 random bits. Whether only a
@@ -295,6 +306,7 @@ impl Replica {
         terms: &Terms,
         now: Now,
         silence: Duration,
+        sync_nanos: u64,
         turn: Turn,
         draw: impl Fn() -> u64,
     ) -> Result<bool> {
@@ -304,7 +316,7 @@ impl Replica {
         let was_supported = self.voting.following.is_some();
         let bound = self.is_bound(terms);
         let waits =
-            turn != Turn::Now && !silent && !was_supported || turn == Turn::NotYet && !self.voting.knows_more;
+            turn != Turn::Now && !silent && !was_supported || turn == Turn::NotYet && !self.voting.is_needed;
         let waits = waits && !self.is_only_voter();
         if bound || !self.is_free(terms, now) || !self.raw.raft.promotable() || waits {
             self.voting.campaign_at = None;
@@ -316,7 +328,8 @@ impl Replica {
             // It may have stood in vain for want of that store.
             (self.voting.campaign_at, self.voting.attempts) = (None, 0);
         }
-        if self.awaits_ballot(now, &draw) {
+        let slack = SYNCS_OF_AN_ELECTION * sync_nanos;
+        if self.awaits_ballot(now, slack, &draw) {
             return Ok(false);
         }
         let stagger = STAGGER.as_nanos() as u64;
@@ -325,10 +338,10 @@ impl Replica {
                 let again = (AGAIN.as_nanos() as u64) << self.voting.attempts;
                 self.voting.stood_nanos.is_none_or(|at| now.nanos >= at + again)
             }
-            _ if self.voting.knows_more => true,
+            _ if self.voting.is_needed => true,
             Some(at) => now.nanos >= at,
             None => {
-                let longer = if turn == Turn::Later { LATER.as_nanos() as u64 } else { 0 };
+                let longer = if turn == Turn::Later { LATER.as_nanos() as u64 + slack } else { 0 };
                 let wait = if self.is_only_voter() { 0 } else { longer + draw() % stagger };
                 self.voting.campaign_at = Some(now.nanos + wait);
                 return Ok(false);
@@ -340,7 +353,7 @@ impl Replica {
                 pause = (LATER.as_nanos() as u64 + pause) << self.voting.attempts;
             }
             self.voting.campaign_at = Some(now.nanos + pause);
-            (self.voting.stood_nanos, self.voting.knows_more) = (Some(now.nanos), false);
+            (self.voting.stood_nanos, self.voting.is_needed) = (Some(now.nanos), false);
             self.voting.attempts = (self.voting.attempts + 1).min(MOST_ATTEMPTS);
             self.campaign()?;
         }
