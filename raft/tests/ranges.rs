@@ -591,9 +591,9 @@ fn each_crew_moves_by_itself() {
     }
 }
 
-/// Nobody takes a lease without replicas of all keys: who lacks those of one crew does not keep another one from being served.
+/// A lease needs the replicas of its own crew, and no others.
 #[test]
-fn a_store_that_lacks_a_crew_gives_way_in_the_others() {
+fn a_store_that_lacks_a_crew_leads_another() {
     for seed in 0..6 {
         let world = World::new(seed, Faults::default());
         world.run(async {
@@ -608,7 +608,7 @@ fn a_store_that_lacks_a_crew_gives_way_in_the_others() {
             world.sleep(500).await;
             assert_eq!(ranges(&world, lacks).len(), 1, "seed {seed}");
             store.cede(FIRST_RANGE, world.ids[lacks]).await.expect("it leads");
-            assert_ne!(world.server_of("a", 1_000).await, lacks, "seed {seed}");
+            assert_eq!(world.server_of("a", 1_000).await, lacks, "seed {seed}");
         });
     }
 }

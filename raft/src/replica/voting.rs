@@ -275,7 +275,8 @@ impl Replica {
         let goes_first = !stands || own < theirs || asked.from < self.id;
         if goes_first && asked.term > raft.term.max(self.voting.yielded) && terms.supports(store).is_some() {
             self.voting.yielded = asked.term;
-            self.voting.still_until = self.voting.still_until.max(Some(now.nanos + TAKEOVER.as_nanos() as u64));
+            self.voting.still_until =
+                self.voting.still_until.max(Some(now.nanos + TAKEOVER.as_nanos() as u64));
             if stands {
                 raft.become_follower(raft.term, raft::INVALID_ID);
             }
