@@ -573,7 +573,8 @@ fn a_schema_change_that_arrives_after_it_was_given_up_is_seen_where_it_came_from
             runtime.sleep(Duration::from_millis(10)).await;
             world.line.set_always(None);
             let arrives = async {
-                runtime.sleep(Duration::from_millis(5)).await;
+                // The end of its session is sent again after 5 ms: before that, with it, and behind it.
+                runtime.sleep(Duration::from_millis(1 + 2 * seed)).await;
                 world.line.deliver();
             };
             futures_util::join!(sql(&mut changer, "SELECT * FROM t"), arrives);
