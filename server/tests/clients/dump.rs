@@ -43,6 +43,8 @@ fn a_database_that_is_dumped_and_restored_is_the_same() {
     run(&node, "psql", &["-Xqc", "CREATE DATABASE read", "postgres"]);
     run(&node, "psql", &["-Xq", "-v", "ON_ERROR_STOP=1", "-f", &file("plain"), "read"]);
     assert_same(&first, &dump(&node, "read"));
+    // What no dump has is alike in all of them.
+    assert_eq!(run(&node, "psql", &["-XAtc", "SELECT doubled(2), tallied()", "read"]), "4|1\n");
     node.stop();
 }
 

@@ -50,3 +50,8 @@ INSERT INTO "Zoo keeper"."Cage" (species, built, kept) SELECT id, '1999-12-31', 
 INSERT INTO journal (line, raw) VALUES (E'two\nlines', '\x00ff'), (NULL, NULL);
 SELECT nextval('loose'), nextval('loose');
 REFRESH MATERIALIZED VIEW totals;
+
+-- Bodies that are no strings.
+CREATE TABLE tally AS SELECT 1 AS n;
+CREATE FUNCTION doubled(n int) RETURNS int RETURN 2 * n;
+CREATE FUNCTION tallied() RETURNS bigint BEGIN ATOMIC SELECT count(*) FROM tally; END;

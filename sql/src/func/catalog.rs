@@ -464,6 +464,13 @@ static DEFINITIONS: &[Builtin] = &[
     )
     .stable(),
     Builtin::new(
+        "pg_get_function_sqlbody",
+        &[OID],
+        Text,
+        Body::Context(|c, a| string(routine::sql_body(&*source(c)?, oid(&a[0])))),
+    )
+    .stable(),
+    Builtin::new(
         "pg_encoding_to_char",
         &[Int4],
         Name,
@@ -559,7 +566,6 @@ static DEFINITIONS: &[Builtin] = &[
     null!("pg_relation_filepath"(Regclass) -> Text),
     null!("pg_get_statisticsobjdef"(OID) -> Text),
     null!("pg_get_statisticsobjdef_columns"(OID) -> Text),
-    null!("pg_get_function_sqlbody"(OID) -> Text),
     null!("pg_tablespace_location"(OID) -> Text),
     Builtin::new(
         "obj_description",

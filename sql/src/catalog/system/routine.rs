@@ -117,6 +117,11 @@ pub fn definition(source: &dyn CatalogSource, oid: Oid) -> Result<Option<String>
     Ok(written(source, &desc))
 }
 
+/// `pg_get_function_sqlbody`: a body with RETURN or BEGIN ATOMIC, as it was written.
+pub fn sql_body(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
+    find(source, oid)?.routine.as_ref()?.sql_body.clone()
+}
+
 fn written(source: &dyn CatalogSource, desc: &TableDesc) -> Option<String> {
     let (routine, oid) = (desc.routine.as_ref()?, desc.id);
     let word = if routine.is_procedure { "procedure" } else { "function" };
