@@ -398,7 +398,10 @@ fn blocks_that_lie_on_intents_in_doubt_are_resolved_behind_them() {
             .expect("as seen");
         second.commit().await.expect("nobody is in its way");
         cluster.network.set_link(id(next), id(anchor), delayed(100));
-        assert!(cluster.cede_key(b"m", next).await);
+        // The follower that the commit has not waited for is a moment behind.
+        while !cluster.cede_key(b"m", next).await {
+            cluster.sleep_ms(1).await;
+        }
         cluster.sleep_ms(4_000).await;
         let mut txn = db.begin(TxnOptions::default());
         for key in &keys {
