@@ -3,7 +3,8 @@
 All six servers share one machine, and a run of pgbench goes to one of the two sides at a time. PostgreSQL commits when
 one of its two standbys has the record on disk (`ANY 1 (s1,s2)`), Cairn when two of its three nodes have the entry.
 Writes of PostgreSQL go to the primary; those of Cairn to the node with the lease, or spread over all three. At last
-the accounts are split into ranges that all three lead. Leases stay where they are put.
+the accounts are split into ranges that all three lead. Leases stay where they are put. Transactions that
+fail with 40001 are counted, and not tried again.
 """
 
 import os
@@ -15,7 +16,7 @@ import subprocess
 import sys
 import time
 
-from peers import Cairn, Peer, Postgres, bounded, check_balances, counted, free_port, progress, quarter_of_memory_mib, verdict
+from peers import Cairn, Peer, Postgres, Run, bounded, check_balances, counted, free_port, progress, quarter_of_memory_mib, verdict
 
 NODES = 3
 
@@ -269,19 +270,20 @@ def idle(peers, seconds):
 
 def pgbench(args, peers, script, mode, clients, spread, wanted, how=""):
     rates = {peer.name: [] for peer in peers}
-    cpu = {peer.name: [] for peer in peers}
+    cpu, failed = {peer.name: [] for peer in peers}, 0
     for _ in range(args.runs):
         for peer in peers:
             pids = peer.processes()
             before = [cpu_seconds(pid) for pid in pids]
-            rate, count = run(args, peer, script, mode, clients, spread)
+            rate, count, lost = run(args, peer, script, mode, clients, spread)
+            failed += lost
             used = [cpu_seconds(pid) - was for pid, was in zip(pids, before)]
             rates[peer.name].append(rate)
             # The leader, and one follower on average.
             cpu[peer.name].append((used[0] / count * 1e6, sum(used[1:]) / (NODES - 1) / count * 1e6))
     where = "spread over the nodes" if spread else "at the leader"
     name = f"{script}, {mode}, {clients} client{'s' if clients > 1 else ''} {where}{how}"
-    result = {"name": name, "wanted": wanted}
+    result = {"name": name, "wanted": wanted, "failed": failed}
     for peer in peers:
         result[peer.name] = statistics.median(rates[peer.name])
         result[f"{peer.name}_cpu"] = [statistics.median(part) for part in zip(*cpu[peer.name])]
@@ -291,15 +293,14 @@ def pgbench(args, peers, script, mode, clients, spread, wanted, how=""):
 
 
 def run(args, peer, script, mode, clients, spread):
-    """Transactions per second, and transactions, of as many pgbench as there are nodes to go to."""
+    """The sum of as many runs of pgbench as there are nodes to go to."""
     endpoints = peer.endpoints(spread)
     running = []
     for turn, endpoint in enumerate(endpoints):
         share = clients // len(endpoints) + (turn < clients % len(endpoints))
         arguments = [*SCRIPTS[script].split(), "-M", mode, "-c", str(share), "-j", str(min(share, 2))]
         running.append(endpoint.begin_pgbench(*arguments, "-T", str(args.seconds)))
-    runs = list(map(counted, running))
-    return sum(run.rate for run in runs), sum(run.commits for run in runs)
+    return Run(*map(sum, zip(*(counted(process, may_fail=True) for process in running))))
 
 
 def table_of_bounded(rows):
@@ -320,13 +321,13 @@ def report(results):
         f"{results['scale']}, {results['seconds']} s a run, median of {results['runs']}, interleaved.",
         "Transactions per second; ratios above 1: Cairn is faster. CPU in µs a transaction: leader / follower.",
         "",
-        "| what | PostgreSQL | Cairn | ratio | wanted | CPU, PostgreSQL | CPU, Cairn |",
-        "|---|---:|---:|---:|---:|---:|---:|",
+        "| what | PostgreSQL | Cairn | ratio | wanted | CPU, PostgreSQL | CPU, Cairn | 40001 |",
+        "|---|---:|---:|---:|---:|---:|---:|---:|",
     ]
     for row in results["pgbench"]:
         cpu = [" / ".join(f"{part:,.0f}" for part in row[f"{name}_cpu"]) for name in ("postgres", "cairn")]
         rates = f"{row['postgres']:,.0f} | {row['cairn']:,.0f} | {verdict(row)}"
-        lines.append(f"| {row['name']} | {rates} | {cpu[0]} | {cpu[1]} |")
+        lines.append(f"| {row['name']} | {rates} | {cpu[0]} | {cpu[1]} | {row['failed']} |")
     shares = ", ".join(f"{name} {share:.1%}" for name, share in results["idle"].items())
     lines += ["", *table_of_bounded(results["latency"])]
     lines += ["", f"Idle, all three servers together, of one core: {shares}.", ""]
