@@ -416,9 +416,11 @@ impl Core {
             Some(into) => is_past(into.descriptor()),
             // By its keys: that one may have been taken in, too.
             None => {
-                let known = inner.known();
-                let own = self.replicas.get(&told.range);
-                own.and_then(|own| known.find(&own.descriptor().start)).is_some_and(is_elsewhere)
+                let Some(own) = self.replicas.get(&told.range) else { return };
+                let (known, start) = (inner.known(), &own.descriptor().start);
+                // Or it is still to be split from a neighbour that lags, and has given these keys away again since.
+                let lags = |left: &Replica| left.descriptor().end == *start && !is_past(left.descriptor());
+                known.find(start).is_some_and(is_elsewhere) && !self.replicas.values().any(lags)
             }
         };
         if goes {
