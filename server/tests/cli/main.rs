@@ -426,22 +426,8 @@ fn check_takes_nothing_for_missing_that_a_commit_over_ranges_owes() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("s");
     let node = process::Node::start(&path, &[]);
-    let mut psql = Command::new("psql");
-    psql.args([
-        "-X",
-        "-v",
-        "ON_ERROR_STOP=1",
-        "-h",
-        "127.0.0.1",
-        "-U",
-        "postgres",
-        "-p",
-        &node.port.to_string(),
-    ]);
-    psql.args(["-c", "CREATE TABLE t (id int PRIMARY KEY, n int UNIQUE)"]);
-    psql.args(["-c", "ALTER TABLE t SPLIT AT VALUES (5)", "-c", "INSERT INTO t VALUES (1, 1)"]);
-    let output = psql.output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    let table = "CREATE TABLE t (id int PRIMARY KEY, n int UNIQUE)";
+    process::psql(&node, &[table, "ALTER TABLE t SPLIT AT VALUES (5)", "INSERT INTO t VALUES (1, 1)"]);
     // As a rule before the index has its entry.
     node.kill();
     let (success, text) = debug(&["check"], &path);

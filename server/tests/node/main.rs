@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt, TryStreamExt, pin_mut};
-use process::Node;
+use process::{Node, output_of, psql};
 use tokio_postgres::error::ErrorPosition;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls};
@@ -25,33 +25,6 @@ async fn connect(node: &Node) -> Client {
     let (client, connection) = tokio_postgres::connect(&config, NoTls).await.unwrap();
     tokio::spawn(connection);
     client
-}
-
-/// Runs a program that must succeed; returns its standard output.
-fn output_of(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{command:?}\n{stdout}{stderr}");
-    stdout.into_owned()
-}
-
-fn psql(node: &Node, commands: &[&str]) -> String {
-    let mut psql = Command::new("psql");
-    psql.args([
-        "-X",
-        "-v",
-        "ON_ERROR_STOP=1",
-        "-h",
-        "127.0.0.1",
-        "-U",
-        "postgres",
-        "-p",
-        &node.port.to_string(),
-    ]);
-    for command in commands {
-        psql.args(["-c", command]);
-    }
-    output_of(&mut psql)
 }
 
 #[tokio::test]

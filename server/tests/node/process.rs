@@ -92,3 +92,31 @@ impl Drop for Node {
 pub fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
+
+/// Runs a program that must succeed; returns its standard output.
+pub fn output_of(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{command:?}\n{stdout}{stderr}");
+    stdout.into_owned()
+}
+
+/// Has psql run commands that must succeed; returns what it prints.
+pub fn psql(node: &Node, commands: &[&str]) -> String {
+    let mut psql = Command::new("psql");
+    psql.args([
+        "-X",
+        "-v",
+        "ON_ERROR_STOP=1",
+        "-h",
+        "127.0.0.1",
+        "-U",
+        "postgres",
+        "-p",
+        &node.port.to_string(),
+    ]);
+    for command in commands {
+        psql.args(["-c", command]);
+    }
+    output_of(&mut psql)
+}
