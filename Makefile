@@ -66,6 +66,7 @@ jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of 
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --together --seed $(SEED) --faults $(FAULTS) --out jepsen-out/together
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --out jepsen-out/apart
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --out jepsen-out/five
 
 jepsen-smoke: suite ## three processes, a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_kv::seam::NodeId;
 use cairn_server::cluster::admin;
+use cairn_server::cluster::placement::VOTERS;
 use cairn_server::transport::Links;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;
@@ -78,8 +79,8 @@ impl Drop for Process {
 }
 
 impl Cluster {
-    /// Starts `count` nodes on new stores below `directory`, perhaps with a bug, and waits until they serve SQL and
-    /// all vote.
+    /// Starts `count` nodes on new stores below `directory`, perhaps with a bug, and waits until they serve SQL, have
+    /// replicas, and as many vote as will.
     pub async fn start(count: usize, directory: &Path, plant: Option<Plant>) -> Result<Cluster, String> {
         let mut nodes = Vec::new();
         for number in 1..=count {
@@ -113,13 +114,14 @@ impl Cluster {
         loop {
             let statuses = cluster.statuses().await;
             let is_complete = |(index, status): (usize, &Option<Status>)| {
-                status.is_some_and(|status| status.node == number(index) && status.voters == count)
+                status
+                    .is_some_and(|status| status.node == number(index) && status.voters == count.min(VOTERS))
             };
             if statuses.iter().enumerate().all(is_complete) {
                 return Ok(cluster);
             }
             if Instant::now() > deadline {
-                return Err(format!("not all nodes vote under the numbers expected: {statuses:?}"));
+                return Err(format!("not all nodes take part under the numbers expected: {statuses:?}"));
             }
             sleep(LOOK).await;
         }

@@ -32,7 +32,7 @@ pub type Answers = Vec<Vec<Duration>>;
 /// What a probe asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Rows in one of its own tables: the first lies with the catalog, each other one is led by another node at first.
+    /// Rows in one of its own tables: the first lies with the catalog, the others are led by one voter after the other at first.
     Writes(usize),
     /// A row in the first, behind a change of the row that all change.
     Contends,

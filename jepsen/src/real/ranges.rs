@@ -1,6 +1,6 @@
 //! Splits the workloads' tables while they are worked on, and moves leases, by SQL through any node, whatever befalls that.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,6 @@ use tokio::time::sleep;
 use crate::client::Failure;
 use crate::workload::{self, Workload};
 
-use super::cluster::number;
 use super::connection::Connection;
 use super::timeline::Timeline;
 
@@ -35,6 +34,8 @@ struct Changes {
     plain: VecDeque<String>,
     /// How many have of each, and how many leases were moved.
     done: [usize; 3],
+    /// The crews that were seen with replicas on some of the nodes only.
+    seated: BTreeSet<String>,
 }
 
 impl Splitter {
@@ -55,6 +56,7 @@ impl Splitter {
             apart: firsts.iter().map(|place| place.split(true)).collect(),
             plain: others.iter().map(|place| place.split(false)).collect(),
             done: [0; 3],
+            seated: BTreeSet::new(),
         };
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
@@ -63,8 +65,10 @@ impl Splitter {
                 _ = stopped => {}
                 wrong = changes.make() => return Err(wrong),
             }
-            let [apart, plain, moves] = changes.done;
-            Ok(format!("{apart} splits apart, {plain} others, {moves} leases moved"))
+            let ([apart, plain, moves], seated) = (changes.done, changes.seated.len());
+            Ok(format!(
+                "{apart} splits apart, {plain} others, {moves} leases moved, {seated} crews seen on some nodes only"
+            ))
         });
         Splitter { stop, task }
     }
@@ -110,24 +114,51 @@ impl Changes {
         if crews.is_empty() {
             return Err(Failure::Broken("a node knows of no range".into()));
         }
-        let to = self.rng.below(self.nodes.len() as u64) as usize;
-        let sql = relocation(self.rng.choose(&crews).as_str(), to);
-        connection.run(&sql).await?;
+        let crew = self.rng.choose(&crews);
+        let (voters, replicas) = voters_of(connection, crew).await?;
+        if replicas < self.nodes.len() {
+            self.seated.insert(crew.clone());
+        }
+        let sql = relocation(crew, self.rng.choose(&voters).as_str());
+        connection.run(&sql).await.map_err(|failure| match failure {
+            // Where there are nodes without a vote, one of them may have got this one's since.
+            Failure::Broken(why) if why.starts_with("55000") && voters.len() < self.nodes.len() => {
+                Failure::Retry(why)
+            }
+            failure => failure,
+        })?;
         self.done[2] += 1;
         Ok(sql)
     }
 }
 
-/// Has a node lead the rows of a table without a key, by a lease of their own.
-pub async fn lead_apart(connection: &mut Connection, table: &str, node: usize) -> Result<(), Failure> {
+/// Has the rows of a table without a key led by a lease of their own: by that one of its voters whose `turn` it is.
+pub async fn lead_apart(connection: &mut Connection, table: &str, turn: usize) -> Result<(), Failure> {
     connection.run(&format!("ALTER TABLE {table} SPLIT AT VALUES (0) APART")).await?;
     let (ranges, _) = connection.run(&format!("SHOW RANGES FROM TABLE {table}")).await?;
     let Some([_, _, Some(range), ..]) = ranges.last().map(Vec::as_slice) else {
         return Err(Failure::Broken(format!("the ranges of {table} are {ranges:?}")));
     };
-    connection.run(&relocation(range, node)).await.map(|_| ())
+    let (voters, _) = voters_of(connection, range).await?;
+    connection.run(&relocation(range, &voters[turn % voters.len()])).await.map(|_| ())
 }
 
-fn relocation(range: &str, node: usize) -> String {
-    format!("ALTER RANGE {range} RELOCATE LEASE TO {}", number(node))
+/// The nodes that vote in a range, ascending and at least one, and how many have a replica of it.
+async fn voters_of(connection: &mut Connection, range: &str) -> Result<(Vec<String>, usize), Failure> {
+    let sql =
+        format!("SELECT node_id, role FROM cairn_internal.replicas WHERE range_id = {range} ORDER BY 1");
+    let (replicas, _) = connection.run(&sql).await?;
+    let votes = |replica: &Vec<Option<String>>| match &replica[..] {
+        [node, Some(role)] if role == "voter" => node.clone(),
+        _ => None,
+    };
+    let voters: Vec<String> = replicas.iter().filter_map(votes).collect();
+    if voters.is_empty() {
+        return Err(Failure::Retry(format!("range {range} has no replica here")));
+    }
+    Ok((voters, replicas.len()))
+}
+
+fn relocation(range: &str, node: &str) -> String {
+    format!("ALTER RANGE {range} RELOCATE LEASE TO {node}")
 }
