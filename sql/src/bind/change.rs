@@ -406,7 +406,7 @@ impl Binder<'_> {
         clause: &ast::OnConflict,
     ) -> Result<OnConflict<Plan>> {
         let table = &target.table;
-        let arbiters = match &clause.target {
+        let arbiters: Option<Box<[usize]>> = match &clause.target {
             ConflictTarget::Any => {
                 let all: Vec<usize> = (0..table.indexes.len()).collect();
                 self.check_arbiters(table, &all, clause)?;
@@ -438,6 +438,13 @@ impl Binder<'_> {
                 Some([found].into())
             }
         };
+        // That a row conflicts tells of its values.
+        for index in arbiters.iter().flat_map(|found| found.iter()).map(|at| &table.indexes[*at]) {
+            let within = index.expressions().flat_map(|expression| &expression.columns);
+            let within = within.filter_map(|attnum| table.position_of(*attnum));
+            let read: Vec<usize> = index.positions().chain(within).collect();
+            self.need_target(target, &read, Rights::SELECT);
+        }
         let Some(update) = &clause.update else {
             return Ok(OnConflict {
                 arbiters,
@@ -452,10 +459,7 @@ impl Binder<'_> {
         }
         let mut scope = Scope::of(existing);
         // `excluded` is reached by its name only.
-        let mut excluded = self.seen(target, "excluded", table.columns.len(), Verb::Insert)?;
-        // What was to be inserted may be looked at.
-        excluded.columns.iter_mut().for_each(|column| column.source = (0, 0));
-        scope.relations.push(excluded);
+        scope.relations.push(self.seen(target, "excluded", table.columns.len(), Verb::Insert)?);
         self.levels.push(Level::new(scope, Clause::Other("ON CONFLICT DO UPDATE")));
         let bound: Result<_> = (|| {
             let assignments = self.assignments(target, seen, update)?;

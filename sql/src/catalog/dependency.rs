@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::cast::Conversion;
-use super::{Catalog, FunctionRef, Oid, RelationKind, TableDesc, TypeForm, ViewDesc};
+use super::{Catalog, ColumnDesc, FunctionRef, Oid, RelationKind, TableDesc, TypeForm, ViewDesc};
 use crate::parse::lex::{self, Kind};
 use crate::types::{Domain, TypeKind};
 
@@ -132,6 +132,24 @@ impl TableDesc {
         let needed = self.dependencies().into_iter().map(|needed| needed.on.object);
         let viewed = self.view.iter().flat_map(|view| &view.relations).map(|relation| relation.id);
         needed.chain(viewed).filter(|id| *id != self.id && *id != self.schema).collect()
+    }
+
+    /// The users' types that it is declared with: those of columns, fields, arguments and results, and what a domain is over.
+    pub fn declared_types(&self) -> BTreeSet<(Part, Oid)> {
+        let column = |column: &ColumnDesc| (Part::Column(column.attnum), column.ty.kind, column.domain);
+        let mut all: Vec<(Part, TypeKind, Option<Oid>)> = self.columns.iter().map(column).collect();
+        for (place, field) in (1..).zip(self.fields().unwrap_or_default()) {
+            all.push((Part::Column(place), field.ty.kind, field.domain));
+        }
+        all.extend(self.domain().map(|domain| (Part::Whole, domain.base.kind, domain.over)));
+        if let Some(routine) = &self.routine {
+            all.extend(routine.args.iter().map(|arg| (Part::Whole, arg.ty.kind, arg.domain)));
+            all.push((Part::Whole, routine.result.ty.kind, routine.result.domain));
+        }
+        let declared = |(part, kind, domain): (Part, TypeKind, Option<Oid>)| {
+            Some((part, domain.map(domain_ref).or_else(|| type_ref(kind))?.object))
+        };
+        all.into_iter().filter_map(declared).collect()
     }
 
     fn own(&self, part: Part) -> ObjectRef {

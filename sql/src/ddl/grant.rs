@@ -468,6 +468,20 @@ impl Ddl<'_> {
         needs.check(&self.catalog(), self.acting.current.id)
     }
 
+    /// Fails where a new version of an object is declared with a type that its last one was not, and the current role may not use
+    /// that: its owner could not drop it any more.
+    pub(super) fn may_declare(&self, new: &TableDesc) -> Result<()> {
+        let catalog = self.catalog();
+        let before = catalog.get(new.id).map(|old| old.declared_types()).unwrap_or_default();
+        for (_, ty) in new.declared_types().difference(&before) {
+            // The rows of tables are everybody's to use.
+            if catalog.get(*ty).is_some_and(|found| found.kind == RelationKind::Type) {
+                self.may(*ty, Rights::USAGE)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Fails unless the current role may do what the owner may.
     pub(super) fn must_own(&self, object: &TableDesc) -> Result<()> {
         if let Some(cast) = &object.cast {

@@ -116,6 +116,7 @@ impl Ddl<'_> {
                     );
                     return Err(denied(message));
                 }
+                self.eval.session.check_unrestricted("create temporary table")?;
                 Ok(oids::TEMPORARY)
             }
             Some(_) => {

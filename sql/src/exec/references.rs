@@ -726,7 +726,7 @@ impl Links {
         for gone in gone {
             let key = &gone.referrer.key;
             let is_deferrable = key.deferrable && gone.action() == ReferentialAction::NoAction;
-            if is_deferrable && cx.eval.session.defers(key.id, key.deferred) {
+            if is_deferrable && cx.eval.session.defers(key.id, key.deferred)? {
                 let mut departure = gone.departure.clone();
                 departure.of.constraint = Some(key.id);
                 cx.txn.note(Arc::new(Deferred::Departure(departure)));
@@ -768,7 +768,7 @@ impl Links {
             let Some(writer) = self.tables.get(&refers.table).map(|linked| &linked.writer) else { continue };
             let Some(reference) = writer.reference(refers.constraint) else { continue };
             let key = &reference.key;
-            if key.deferrable && cx.eval.session.defers(key.id, key.deferred) {
+            if key.deferrable && cx.eval.session.defers(key.id, key.deferred)? {
                 cx.txn.note(Arc::new(Deferred::Refers(refers)));
             } else if let Some(refers) = writer.as_of_now(cx.txn, refers, cx.eval).await? {
                 of_tables.entry(refers.table).or_default().push(refers);
@@ -794,7 +794,7 @@ impl Links {
             let mut late = writer.table.late_keys();
             let found = late.find(|(position, _)| writer.table.indexes[*position].id == keyed.constraint);
             let Some((position, late)) = found else { continue };
-            if late.deferrable && cx.eval.session.defers(keyed.constraint, late.deferred) {
+            if late.deferrable && cx.eval.session.defers(keyed.constraint, late.deferred)? {
                 cx.txn.note(Arc::new(Deferred::Keyed(keyed)));
             } else {
                 due.push((keyed, position, writer));

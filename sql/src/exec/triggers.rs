@@ -256,7 +256,7 @@ async fn run_after(cx: &mut Context<'_>, changed: &Notes<Changed>) -> Result<()>
             for number in fires {
                 let trigger = &triggers.all[number].0;
                 let (old, new) = (old.clone(), new.clone());
-                if trigger.deferrable && cx.eval.session.defers(trigger.id, trigger.deferred) {
+                if trigger.deferrable && cx.eval.session.defers(trigger.id, trigger.deferred)? {
                     let (table, trigger) = (triggers.table.id, trigger.id);
                     cx.txn.note(Arc::new(Deferred::Trigger(Waiting { table, trigger, event, old, new })));
                     continue;

@@ -114,9 +114,14 @@ pub trait SessionView: Send + Sync {
     }
     /// Whether a DEFERRABLE constraint waits for the end of the transaction now; `initially`: it does unless something
     /// else was said.
-    fn defers(&self, constraint: Oid, initially: bool) -> bool {
+    fn defers(&self, constraint: Oid, initially: bool) -> Result<bool> {
         let _ = constraint;
-        initially
+        Ok(initially)
+    }
+    /// Fails within a security-restricted operation, which cannot do `what`: it would outlast the operation.
+    fn check_unrestricted(&self, what: &str) -> Result<()> {
+        let _ = what;
+        Ok(())
     }
     /// How many triggers run inside of others.
     fn trigger_depth(&self) -> i32 {

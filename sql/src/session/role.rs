@@ -187,9 +187,9 @@ impl Session {
     /// Changes who the session is.
     pub(super) async fn set_identity(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
         if self.definer.is_some() {
-            let name = Settings::canonical_name(name);
-            let message = format!("cannot set parameter \"{name}\" within security-definer function");
-            return Err(denied(message));
+            let what = format!("set parameter \"{}\"", Settings::canonical_name(name));
+            self.effects.lock().check_unrestricted(&what)?;
+            return Err(denied(format!("cannot {what} within security-definer function")));
         }
         self.node.catch_up(&self.cancel).await?;
         let catalog = self.present();

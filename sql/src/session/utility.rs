@@ -104,6 +104,9 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<String> {
         let simple = work.is_simple;
+        if let Some(what) = outlasting(utility) {
+            self.effects.lock().check_unrestricted(what)?;
+        }
         Ok(match utility {
             Utility::Begin(_) | Utility::Commit { .. } | Utility::Rollback { .. } | Utility::Copy(_) => {
                 unreachable!("the caller carries them out")
@@ -701,16 +704,15 @@ impl Session {
             self.fire_truncate(truncate, TriggerTiming::After).await?;
         }
         if let Some(view) = refreshed {
-            // Its functions run as its owner, whoever refreshes it.
-            let caller = self.act_as(view.owner);
-            let filled = Box::pin(self.refill(&view)).await;
-            self.act_again(caller);
-            filled?;
+            Box::pin(self.fill_view(&view, None)).await?;
         }
         let tag = match created {
             None => verb(utility).to_owned(),
             Some((table, query)) => {
-                let rows = self.fill_table(&table, &query).await?;
+                let rows = match table.kind {
+                    RelationKind::MaterializedView => Box::pin(self.fill_view(&table, Some(query))).await?,
+                    _ => self.fill_table(&table, &query).await?,
+                };
                 format!("SELECT {rows}")
             }
         };
@@ -720,15 +722,36 @@ impl Session {
         Ok(tag)
     }
 
-    /// Fills a materialized view that was emptied.
-    async fn refill(&mut self, view: &Arc<TableDesc>) -> Result<()> {
+    /// Fills a materialized view, by the `query` that it was just made of or else by its own. Its functions run as its owner,
+    /// whoever refreshes it, and what they set ends with them.
+    async fn fill_view(&mut self, view: &Arc<TableDesc>, query: Option<Arc<QueryPlan>>) -> Result<u64> {
+        let (saved, caller) = (self.settings.save(), self.act_as(view.owner));
+        let was_restricted = std::mem::replace(&mut self.effects.lock().is_restricted, true);
+        let filled = match query {
+            Some(query) => self.fill_table(view, &query).await,
+            None => self.refill(view).await,
+        };
+        let filled = match filled {
+            Ok(rows) => self.apply_effects().await.map(|()| rows),
+            Err(error) => {
+                self.drop_effects().await;
+                Err(error)
+            }
+        };
+        self.effects.lock().is_restricted = was_restricted;
+        self.act_again(caller);
+        self.settings.restore(&saved);
+        self.heed_settings();
+        filled
+    }
+
+    async fn refill(&mut self, view: &Arc<TableDesc>) -> Result<u64> {
         let settings = self.plan_settings();
         let reader = self.derived().view.catalog.clone();
         let reader = CatalogView { catalog: reader, search_path: Arc::new([]) };
         let query = plan_view(view, &reader, &settings)?;
         self.check_rights(&query.needs)?;
-        self.fill_table(view, &query).await?;
-        Ok(())
+        self.fill_table(view, &query).await
     }
 
     /// Runs the triggers of TRUNCATE.
@@ -940,6 +963,20 @@ impl Session {
         sink.complete(&format!("COPY {rows}"));
         self.run_batch(sink).await
     }
+}
+
+/// What a statement does to the session for longer than it runs, as errors call it.
+fn outlasting(utility: &Utility) -> Option<&'static str> {
+    Some(match utility {
+        Utility::Declare { declare, .. } if declare.hold => "create a cursor WITH HOLD",
+        Utility::Close(_) => "execute CLOSE",
+        Utility::Prepare { .. } => "execute PREPARE",
+        Utility::Deallocate(_) => "execute DEALLOCATE",
+        Utility::Listen(_) => "execute LISTEN",
+        Utility::Unlisten(_) => "execute UNLISTEN",
+        Utility::Discard(_) => "execute DISCARD",
+        _ => return None,
+    })
 }
 
 /// Whether something is made that only the session is to know of. What is made over such things is there only after them.

@@ -75,9 +75,20 @@ pub struct Effects {
     pub objects: Arc<Mutex<OpenObjects>>,
     /// What the event trigger is told that runs.
     pub told: Option<Arc<Told>>,
+    /// The query of a materialized view runs, which may be another role's: it must leave nothing in the session that would act
+    /// later, with the rights of who has had it run.
+    pub is_restricted: bool,
 }
 
 impl Effects {
+    /// Fails for `what` where the session [is restricted](Effects::is_restricted).
+    pub fn check_unrestricted(&self, what: &str) -> Result<()> {
+        match self.is_restricted {
+            true => Err(denied(format!("cannot {what} within security-restricted operation"))),
+            false => Ok(()),
+        }
+    }
+
     /// A transaction of the session begins.
     pub fn begin(&mut self) {
         (self.timing, self.before) = (Timing::default(), None);
@@ -255,8 +266,16 @@ impl SessionView for View {
         self.effects.lock().trigger_depth
     }
 
-    fn defers(&self, constraint: Oid, initially: bool) -> bool {
-        self.effects.lock().timing.defers(constraint, initially)
+    fn defers(&self, constraint: Oid, initially: bool) -> Result<bool> {
+        let defers = self.effects.lock().timing.defers(constraint, initially);
+        if defers {
+            self.check_unrestricted("fire deferred trigger")?;
+        }
+        Ok(defers)
+    }
+
+    fn check_unrestricted(&self, what: &str) -> Result<()> {
+        self.effects.lock().check_unrestricted(what)
     }
 
     fn node_start_micros(&self) -> u64 {
