@@ -12,11 +12,11 @@ use cairn_txn::LockStrength;
 
 use super::column::remove_column;
 use super::rewrite::NewValues;
-use super::{Ddl, not_a, object_lock};
+use super::{Ddl, Temporary, not_a, object_lock};
 use crate::ast::{Drop, ObjectName};
 use crate::catalog::dependency::{Dependency, ObjectRef, Part, Strength};
 use crate::catalog::{
-    Catalog, DroppedColumn, FIRST_USER_OID, Oid, RelationKind, TableDesc, TypeDesc, TypeForm, oids,
+    Catalog, DroppedColumn, FIRST_USER_OID, IndexDesc, Oid, RelationKind, TableDesc, TypeDesc, TypeForm, oids,
 };
 use crate::{Result, SqlError, SqlState};
 
@@ -189,10 +189,7 @@ impl Ddl<'_> {
         }
         let doomed = self.lock_doomed(roots).await?;
         self.tell(&doomed, cascade)?;
-        let (before, mut parts) = (self.catalog(), BTreeMap::<Oid, Vec<Part>>::new());
-        for found in &doomed {
-            parts.entry(found.object.object).or_default().push(found.object.part);
-        }
+        let (before, parts) = (self.catalog(), by_object(&doomed));
         let is_cast = |id: &Oid| before.get(*id).is_some_and(|object| object.kind == RelationKind::Cast);
         let casts: Vec<Oid> = parts.keys().copied().filter(is_cast).collect();
         if !casts.is_empty() {
@@ -290,51 +287,14 @@ impl Ddl<'_> {
 
     /// Removes parts of a locked object that stays.
     async fn remove_parts(&mut self, old: &Arc<TableDesc>, parts: &[Part]) -> Result<()> {
-        let columns: Vec<i16> = parts
-            .iter()
-            .filter_map(|part| if let Part::Column(attnum) = part { Some(*attnum) } else { None })
-            .collect();
-        if old.kind == RelationKind::Type && !columns.is_empty() {
-            return Err(SqlError::unsupported("dropping a field of a composite type"));
-        }
-        let mut new = (**old).clone();
-        new.comments.retain(|part, _| !parts.contains(part));
-        new.grants.retain(|part, _| !parts.contains(part));
-        let is_constraint = |id: Oid| parts.contains(&Part::Constraint(id));
-        new.checks.retain(|check| !is_constraint(check.id));
-        new.foreign_keys.retain(|key| !is_constraint(key.id));
-        new.triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
-        new.event_triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
-        new.policies.retain(|policy| !parts.contains(&Part::Policy(policy.id)));
-        new.rules.retain(|rule| !parts.contains(&Part::Rule(rule.id)));
-        if let Some(TypeDesc { form: TypeForm::Domain(domain), .. }) = &mut new.definition {
-            let places: Vec<Oid> = (1..).zip(&domain.checks).map(|(place, _)| place).collect();
-            let kept: Vec<Oid> = places.into_iter().filter(|place| !is_constraint(*place)).collect();
-            domain.checks = kept.iter().map(|place| domain.checks[*place as usize - 1].clone()).collect();
-            // Those behind move up, with what is said of them.
-            for (now, before) in (1..).zip(kept) {
-                if let Some(comment) = new.comments.remove(&Part::Constraint(before)) {
-                    new.comments.insert(Part::Constraint(now), comment);
-                }
+        if parts.iter().any(|part| matches!(part, Part::Column(_))) {
+            if old.kind == RelationKind::Type {
+                return Err(SqlError::unsupported("dropping a field of a composite type"));
             }
-        }
-        for column in &mut new.columns {
-            column.default = column.default.take().filter(|_| !parts.contains(&Part::Default(column.attnum)));
-        }
-        let (gone, kept): (Vec<_>, Vec<_>) =
-            new.indexes.into_iter().partition(|index| parts.contains(&Part::Index(index.id)));
-        new.indexes = kept;
-        if !columns.is_empty() {
             self.check_idle(old)?;
         }
-        for attnum in columns {
-            let position = new.position_of(attnum).expect("it was found in this version");
-            new.dropped.push(DroppedColumn { attnum, ty: new.columns[position].ty });
-            remove_column(&mut new, position);
-        }
-        let has_rows_elsewhere = old.indexes.first().is_some_and(|rows| gone.iter().any(|i| i.id == rows.id));
-        if has_rows_elsewhere {
-            // The rows lie in the primary key's index.
+        let (mut new, gone) = without(old, parts);
+        if takes_rows(old, parts) {
             let index = self.hidden_index(&mut new).await?;
             new.indexes.insert(0, index);
             self.rewrite(old, new, &NewValues::default()).await?;
@@ -410,6 +370,87 @@ impl Ddl<'_> {
             self.hold_roles(&named).await?;
         }
         Ok(())
+    }
+}
+
+/// An object without some parts, and the indexes among them.
+fn without(old: &TableDesc, parts: &[Part]) -> (TableDesc, Vec<IndexDesc>) {
+        let mut new = old.clone();
+        new.comments.retain(|part, _| !parts.contains(part));
+        new.grants.retain(|part, _| !parts.contains(part));
+        let is_constraint = |id: Oid| parts.contains(&Part::Constraint(id));
+        new.checks.retain(|check| !is_constraint(check.id));
+        new.foreign_keys.retain(|key| !is_constraint(key.id));
+        new.triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
+        new.event_triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
+        new.policies.retain(|policy| !parts.contains(&Part::Policy(policy.id)));
+        new.rules.retain(|rule| !parts.contains(&Part::Rule(rule.id)));
+        if let Some(TypeDesc { form: TypeForm::Domain(domain), .. }) = &mut new.definition {
+            let places: Vec<Oid> = (1..).zip(&domain.checks).map(|(place, _)| place).collect();
+            let kept: Vec<Oid> = places.into_iter().filter(|place| !is_constraint(*place)).collect();
+            domain.checks = kept.iter().map(|place| domain.checks[*place as usize - 1].clone()).collect();
+            // Those behind move up, with what is said of them.
+            for (now, before) in (1..).zip(kept) {
+                if let Some(comment) = new.comments.remove(&Part::Constraint(before)) {
+                    new.comments.insert(Part::Constraint(now), comment);
+                }
+            }
+        }
+        for column in &mut new.columns {
+            column.default = column.default.take().filter(|_| !parts.contains(&Part::Default(column.attnum)));
+        }
+        let (gone, kept): (Vec<_>, Vec<_>) =
+            new.indexes.into_iter().partition(|index| parts.contains(&Part::Index(index.id)));
+        new.indexes = kept;
+        for part in parts {
+ let Part::Column(attnum) = *part else { continue };
+            let position = new.position_of(attnum).expect("it was found in this version");
+            new.dropped.push(DroppedColumn { attnum, ty: new.columns[position].ty });
+            remove_column(&mut new, position);
+        }
+(new, gone)
+}
+
+/// Whether the primary key's index is among some parts of a table: the rows lie in it.
+fn takes_rows(table: &TableDesc, parts: &[Part]) -> bool {
+    table.indexes.first().is_some_and(|rows| parts.contains(&Part::Index(rows.id)))
+}
+
+/// The parts that go, by their objects.
+fn by_object(doomed: &[Doomed]) -> BTreeMap<Oid, Vec<Part>> {
+    let mut parts = BTreeMap::<Oid, Vec<Part>>::new();
+    for found in doomed {
+        parts.entry(found.object.object).or_default().push(found.object.part);
+    }
+    parts
+}
+
+/// Takes out of a session's catalog what CASCADE would have taken of its `temporary` objects, had another session known of
+/// them when it dropped what they need. A table whose primary key would go goes as a whole.
+pub(super) fn remove_orphans(catalog: &mut Catalog, temporary: &Temporary) {
+    let is_gone = |on: ObjectRef| match (catalog.get(on.object), on.part) {
+        (None, _) => on.object >= FIRST_USER_OID,
+        (Some(table), Part::Column(attnum @ 1..)) => table.position_of(attnum).is_none(),
+        (Some(_), _) => false,
+    };
+    let mut roots = Vec::new();
+    for object in temporary.relations.values() {
+        let needs = object.dependencies().into_iter();
+        let lacking = needs.filter(|need| need.on.object != object.id && is_gone(need.on));
+        roots.extend(lacking.map(|need| ObjectRef { object: object.id, part: need.by }));
+    }
+    while !roots.is_empty() {
+        let parts = by_object(&doomed(catalog, &std::mem::take(&mut roots)));
+        for (id, parts) in parts {
+            let Some(old) = catalog.get(id).cloned() else { continue };
+            if parts.contains(&Part::Whole) {
+                catalog.remove(id);
+            } else if takes_rows(&old, &parts) {
+                roots.push(ObjectRef::whole(id));
+            } else {
+                catalog.put(Arc::new(TableDesc { version: old.version + 1, ..without(&old, &parts).0 }));
+            }
+        }
     }
 }
 

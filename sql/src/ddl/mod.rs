@@ -192,8 +192,8 @@ impl SchemaChanges {
         let has_roles = !self.roles.is_empty();
         let goes_on =
             |known: &&Last| !has_roles && !known.has_roles && Arc::ptr_eq(&known.temporary, &self.temporary);
-        let mut catalog = match known.filter(goes_on) {
-            Some(known) => self.followed(base, known),
+        let mut catalog = match known.filter(goes_on).and_then(|known| self.followed(base, known)) {
+            Some(catalog) => catalog,
             None => {
                 let mut catalog = (**base).clone();
                 self.overlay(&mut catalog);
@@ -208,18 +208,19 @@ impl SchemaChanges {
         made
     }
 
-    /// What came of the changes before, with what has changed of them since.
-    fn followed(&self, base: &Catalog, known: &Last) -> Catalog {
+    /// What came of the changes before, with what has changed of them since; `None`: temporary relations have to be laid over anew.
+    fn followed(&self, base: &Catalog, known: &Last) -> Option<Catalog> {
         let mut catalog = (*known.made).clone();
         for id in self.touched.changed_since(&known.touched) {
             let now = match self.touched.get(&id) {
                 Some(now) => now.as_ref(),
                 // It was taken back.
-                None => self.temporary.relations.get(&id).or_else(|| base.get(id)),
+                None if self.temporary.relations.contains_key(&id) => return None,
+                None => base.get(id),
             };
             catalog.renew(id, now);
         }
-        catalog
+        Some(catalog)
     }
 
     /// The version of a catalog with the changes on top.

@@ -3,11 +3,12 @@
 //! Nobody but their session knows of them, so their descriptors are not stored: the session lays them over the node's catalog. That costs
 //! the cluster nothing, makes nobody's plans stale, and takes names from nobody. Their rows lie in the store like others; what holds
 //! them is listed as garbage from the beginning, under the session's own lock. Whoever gets that lock may clear them away: the
-//! session has ended, or its node has.
+//! session has ended, or its node has. What needs something that another session has dropped is left out when they are laid over.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::dependents::remove_orphans;
 use super::{Ddl, SchemaChanges, garbage};
 use crate::ast::ObjectName;
 use crate::catalog::dependency::{ObjectRef, Part};
@@ -62,6 +63,7 @@ impl SchemaChanges {
             catalog.put(Arc::new(TableDesc { id, name, kind, schema, owner, ..TableDesc::default() }));
         }
         self.temporary.relations.values().for_each(|table| catalog.put(table.clone()));
+        remove_orphans(catalog, &self.temporary);
     }
 
     /// Temporary tables of which something is to be done at the commit.

@@ -1,0 +1,36 @@
+-- What is temporary goes with what it needs, also where another session drops that.
+CREATE TABLE notes (id int, body text);
+CREATE TABLE lists (id int, title text);
+CREATE TYPE mood AS ENUM ('calm');
+CREATE SEQUENCE numbers;
+CREATE TEMP TABLE drafts (saved bool) INHERITS (notes);
+CREATE TEMP VIEW saved AS SELECT id FROM drafts WHERE saved;
+CREATE TEMP VIEW titles AS SELECT title FROM lists;
+CREATE TEMP VIEW ids AS SELECT id, tableoid AS whose FROM lists;
+CREATE TEMP TABLE diary (day int DEFAULT nextval('numbers'), m mood, entry text);
+CREATE INDEX ON diary (m);
+INSERT INTO diary (m, entry) VALUES ('calm', 'kept');
+--! session other
+SET client_min_messages = warning;
+DROP TABLE notes CASCADE;
+ALTER TABLE lists DROP COLUMN title CASCADE;
+DROP TYPE mood CASCADE;
+DROP SEQUENCE numbers CASCADE;
+--! session main
+SELECT relname FROM pg_class WHERE relpersistence = 't' AND relkind IN ('r', 'v') ORDER BY 1;
+SELECT count(*) FROM pg_inherits;
+SELECT * FROM drafts;
+SELECT * FROM titles;
+SELECT * FROM ids;
+INSERT INTO diary (entry) VALUES ('new');
+BEGIN;
+SAVEPOINT s;
+ALTER TABLE diary ADD COLUMN weather text;
+SELECT * FROM diary ORDER BY entry;
+ROLLBACK TO s;
+SELECT * FROM diary ORDER BY entry;
+COMMIT;
+CREATE TEMP TABLE drafts (again int);
+SELECT * FROM drafts;
+DISCARD TEMP;
+SELECT count(*) FROM pg_class WHERE relpersistence = 't';
