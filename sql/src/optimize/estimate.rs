@@ -11,7 +11,7 @@ use super::conditions::compared;
 use super::walk;
 use crate::catalog::statistics::{ColumnStats, Values};
 use crate::catalog::system::{Rows, SystemView};
-use crate::catalog::{IndexDesc, Oid, TableDesc};
+use crate::catalog::{IndexDesc, Oid, TableDesc, TableStats};
 use crate::expr::program::evaluate_constant;
 use crate::expr::{EvalContext, Scalar};
 use crate::func::{Builtin, Comparison, like_prefix, regex_prefix};
@@ -46,10 +46,15 @@ pub fn view_rows(view: &SystemView) -> (f64, f64) {
     }
 }
 
+/// The statistics of a table, unless it was empty then: that says nothing of what it will have, and its size tells late.
+pub fn counted(table: &TableDesc) -> Option<&TableStats> {
+    table.stats.as_ref().filter(|stats| stats.rows > 0.0)
+}
+
 /// Rows of a table.
 pub fn table_rows(table: &TableDesc) -> f64 {
     let seeming = table.seeming_rows.get();
-    match &table.stats {
+    match counted(table) {
         None => seeming.max(DEFAULT_ROWS),
         Some(stats) if has_outgrown(seeming, stats.rows) => seeming,
         Some(stats) => stats.rows.max(1.0),
@@ -401,8 +406,7 @@ fn value_width(ty: Type) -> usize {
 /// Has a table count as many rows as its size tells of, given that of an index. They are less than it has: files are compressed,
 /// and lack what was written last.
 pub fn measure_table(table: &TableDesc, size: &dyn Fn(Oid) -> u64) {
-    // Who has analyzed an empty table knows nothing of its rows.
-    let row = match table.stats.as_ref().filter(|stats| stats.rows > 0.0) {
+    let row = match counted(table) {
         None => table.columns.iter().map(|column| value_width(column.ty)).sum::<usize>() + ENTRY,
         Some(stats) => stats.row_bytes as usize,
     };

@@ -539,7 +539,7 @@ impl Builder<'_> {
         let read = if index == 0 { 0.02 } else { 0.04 };
         // To find a place takes as long as to read some sixty rows, that of a whole key a sixth of it. But a table that was never
         // analyzed may be larger than it is taken for, and reading all of it is the greater risk.
-        let find = match (&table.stats, m.access.unique) {
+        let find = match (super::estimate::counted(table), m.access.unique) {
             (None, _) => 0.05,
             (Some(_), true) => 0.25,
             (Some(_), false) => 1.5,
