@@ -213,7 +213,11 @@ fn show(kind: u8, body: &[u8], text: &mut String) {
                     b'S' => head = format!("{value}{head}"),
                     b'C' => head += &format!(" {value}"),
                     b'M' => head += &format!(": {value}"),
-                    b'D' => tail += &format!("DETAIL: {value}\n"),
+                    // Who has won a conflict has another number each time.
+                    b'D' => match value.split_once(" was changed by session ") {
+                        Some((what, _)) => tail += &format!("DETAIL: {what} was changed by …\n"),
+                        None => tail += &format!("DETAIL: {value}\n"),
+                    },
                     b'H' => tail += &format!("HINT: {value}\n"),
                     b'W' => tail += &format!("CONTEXT: {value}\n"),
                     b'P' => head += &format!(" at {value}"),

@@ -375,40 +375,40 @@ impl Ddl<'_> {
 
 /// An object without some parts, and the indexes among them.
 fn without(old: &TableDesc, parts: &[Part]) -> (TableDesc, Vec<IndexDesc>) {
-        let mut new = old.clone();
-        new.comments.retain(|part, _| !parts.contains(part));
-        new.grants.retain(|part, _| !parts.contains(part));
-        let is_constraint = |id: Oid| parts.contains(&Part::Constraint(id));
-        new.checks.retain(|check| !is_constraint(check.id));
-        new.foreign_keys.retain(|key| !is_constraint(key.id));
-        new.triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
-        new.event_triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
-        new.policies.retain(|policy| !parts.contains(&Part::Policy(policy.id)));
-        new.rules.retain(|rule| !parts.contains(&Part::Rule(rule.id)));
-        if let Some(TypeDesc { form: TypeForm::Domain(domain), .. }) = &mut new.definition {
-            let places: Vec<Oid> = (1..).zip(&domain.checks).map(|(place, _)| place).collect();
-            let kept: Vec<Oid> = places.into_iter().filter(|place| !is_constraint(*place)).collect();
-            domain.checks = kept.iter().map(|place| domain.checks[*place as usize - 1].clone()).collect();
-            // Those behind move up, with what is said of them.
-            for (now, before) in (1..).zip(kept) {
-                if let Some(comment) = new.comments.remove(&Part::Constraint(before)) {
-                    new.comments.insert(Part::Constraint(now), comment);
-                }
+    let mut new = old.clone();
+    new.comments.retain(|part, _| !parts.contains(part));
+    new.grants.retain(|part, _| !parts.contains(part));
+    let is_constraint = |id: Oid| parts.contains(&Part::Constraint(id));
+    new.checks.retain(|check| !is_constraint(check.id));
+    new.foreign_keys.retain(|key| !is_constraint(key.id));
+    new.triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
+    new.event_triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
+    new.policies.retain(|policy| !parts.contains(&Part::Policy(policy.id)));
+    new.rules.retain(|rule| !parts.contains(&Part::Rule(rule.id)));
+    if let Some(TypeDesc { form: TypeForm::Domain(domain), .. }) = &mut new.definition {
+        let places: Vec<Oid> = (1..).zip(&domain.checks).map(|(place, _)| place).collect();
+        let kept: Vec<Oid> = places.into_iter().filter(|place| !is_constraint(*place)).collect();
+        domain.checks = kept.iter().map(|place| domain.checks[*place as usize - 1].clone()).collect();
+        // Those behind move up, with what is said of them.
+        for (now, before) in (1..).zip(kept) {
+            if let Some(comment) = new.comments.remove(&Part::Constraint(before)) {
+                new.comments.insert(Part::Constraint(now), comment);
             }
         }
-        for column in &mut new.columns {
-            column.default = column.default.take().filter(|_| !parts.contains(&Part::Default(column.attnum)));
-        }
-        let (gone, kept): (Vec<_>, Vec<_>) =
-            new.indexes.into_iter().partition(|index| parts.contains(&Part::Index(index.id)));
-        new.indexes = kept;
-        for part in parts {
- let Part::Column(attnum) = *part else { continue };
-            let position = new.position_of(attnum).expect("it was found in this version");
-            new.dropped.push(DroppedColumn { attnum, ty: new.columns[position].ty });
-            remove_column(&mut new, position);
-        }
-(new, gone)
+    }
+    for column in &mut new.columns {
+        column.default = column.default.take().filter(|_| !parts.contains(&Part::Default(column.attnum)));
+    }
+    let (gone, kept): (Vec<_>, Vec<_>) =
+        new.indexes.into_iter().partition(|index| parts.contains(&Part::Index(index.id)));
+    new.indexes = kept;
+    for part in parts {
+        let Part::Column(attnum) = *part else { continue };
+        let position = new.position_of(attnum).expect("it was found in this version");
+        new.dropped.push(DroppedColumn { attnum, ty: new.columns[position].ty });
+        remove_column(&mut new, position);
+    }
+    (new, gone)
 }
 
 /// Whether the primary key's index is among some parts of a table: the rows lie in it.

@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Weak};
 
+use cairn_txn::Isolation;
 use parking_lot::Mutex;
 
 use super::Session;
 use super::plan_cache::Compiled;
-use crate::SqlError;
 use crate::catalog::dependency::Part;
 use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
@@ -18,6 +18,7 @@ use crate::storage::DATA;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{PREFIX_LEN, take_datum};
 use crate::types::{TextContext, text_of};
+use crate::{SqlError, SqlState};
 
 /// Statements that are remembered of a session.
 const MOST: usize = 8;
@@ -66,6 +67,19 @@ impl Changes {
 }
 
 impl Session {
+    /// Whether an error is of a conflict that the client has asked to see, rather than have it run again. READ COMMITTED has none
+    /// but deadlocks. Nor is an old plan one, or the want of a sequence's values.
+    pub(super) fn shows_conflict(&self, error: &SqlError) -> bool {
+        if self.settings.flag("cairn.retry_conflicts") {
+            return false;
+        }
+        let keeps_snapshot =
+            self.txn.as_ref().is_some_and(|txn| txn.options.isolation != Isolation::ReadCommitted);
+        let is_lost =
+            error.fields().retryable && !error.fields().stale && self.effects.lock().wanted.is_empty();
+        is_lost && keeps_snapshot || error.state() == SqlState::DEADLOCK
+    }
+
     /// An error as the client is to see it: of a conflict it says what that was about.
     pub(super) fn explained(&mut self, mut error: SqlError) -> SqlError {
         let conflict = error.fields_mut().conflict.take();

@@ -370,7 +370,12 @@ impl Session {
         let journal = &self.journal;
         let repeats = commits || journal.running.as_ref().is_some_and(Act::is_repeatable);
         let is_final = journal.is_broken || self.effects.lock().drawn.is_final();
-        if !is_conflict(error) || !repeats || is_final || self.cancel.is_canceled() {
+        if !is_conflict(error)
+            || self.shows_conflict(error)
+            || !repeats
+            || is_final
+            || self.cancel.is_canceled()
+        {
             return false;
         }
         let is_deadlock = error.state() == SqlState::DEADLOCK;

@@ -269,7 +269,7 @@ impl Session {
                 Err(error) => error,
             };
             let retry = error.fields().retryable && tries < TRIES && !self.cancel.is_canceled();
-            if !retry || !sink.rewind(mark) {
+            if !retry || self.shows_conflict(&error) || !sink.rewind(mark) {
                 Box::pin(self.drop_effects()).await;
                 return Err(match (&compiled.planned, error.state()) {
                     // Else it is a function that may not run, and has said so.

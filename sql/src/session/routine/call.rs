@@ -403,7 +403,7 @@ impl Session {
             };
             // What it has committed must not be done again.
             let may_retry = error.fields().retryable && !is_inside && self.routines.ended == ended;
-            if !may_retry || tries == TRIES || self.cancel.is_canceled() {
+            if !may_retry || self.shows_conflict(&error) || tries == TRIES || self.cancel.is_canceled() {
                 Box::pin(self.drop_effects()).await;
                 return Err(error);
             }

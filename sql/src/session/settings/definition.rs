@@ -127,6 +127,12 @@ static OWN: &[Definition] = &[
     setting("block_size", "8192", Kind::Fixed, "Bytes of a page, in which `relpages` counts."),
     setting("bytea_output", "hex", Kind::Enum(&["escape", "hex"]), "Output format of bytea."),
     setting(
+        "cairn.retry_conflicts",
+        "on",
+        Kind::Bool,
+        "Whether the server runs again what has lost a conflict; off: to try a client's own retries.",
+    ),
+    setting(
         "check_function_bodies",
         "on",
         Kind::Bool,
