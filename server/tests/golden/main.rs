@@ -63,7 +63,8 @@ fn answers(script: &Script, address: SocketAddr, protocol: Protocol, is_cairn: b
             return String::new();
         }
         let session = sessions.entry(statement.session.clone());
-        let session = session.or_insert_with(|| Session::connect(address, "postgres"));
+        let database = statement.session.split_once('@').map_or("postgres", |(_, database)| database);
+        let session = session.or_insert_with(|| Session::connect_to(address, "postgres", database));
         session.run(statement, protocol)
     };
     script.statements.iter().map(answer).collect()

@@ -9,7 +9,7 @@
 //! - `--! simple`: several statements in one message; the simple protocol in any case.
 //! - `--! bind NAME`: the statement is bound to a portal of that name and not executed.
 //! - `--! fetch`: not SQL but `NAME ROWS`: so many rows of a portal.
-//! - `--! session NAME`: this and the following statements run in that session.
+//! - `--! session NAME`: this and the following statements run in that session; `NAME@DATABASE`: which is in that database.
 //!
 //! Behind COPY … FROM STDIN its data follow, up to a line `\.`.
 

@@ -23,11 +23,15 @@ pub struct Session {
 
 impl Session {
     pub fn connect(address: SocketAddr, user: &str) -> Session {
+        Session::connect_to(address, user, "postgres")
+    }
+
+    pub fn connect_to(address: SocketAddr, user: &str, database: &str) -> Session {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         let mut body = 196_608_u32.to_be_bytes().to_vec();
-        for (name, value) in [("user", user), ("database", "postgres"), ("TimeZone", "America/New_York")] {
+        for (name, value) in [("user", user), ("database", database), ("TimeZone", "America/New_York")] {
             body.extend(format!("{name}\0{value}\0").bytes());
         }
         body.push(0);

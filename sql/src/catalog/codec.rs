@@ -1,11 +1,15 @@
 //! Descriptors as stored bytes: protocol buffers, so that fields can be added, behind a format
-//! number that refuses what this binary does not know.
+//! number that refuses what this binary does not know. A new field that holds an OID, or a text that names one, has to be known to
+//! [`Renumbering`].
 
 mod define;
 mod partition;
 mod policy;
+mod renumber;
 mod routine;
 mod rule;
+
+pub use renumber::Renumbering;
 
 use prost::Message;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::cast::Conversion;
 use super::{Catalog, ColumnDesc, FunctionRef, Oid, RelationKind, TableDesc, TypeForm, ViewDesc};
-use crate::parse::lex::{self, Kind};
+use crate::parse::lex::{self, Kind, Token};
 use crate::types::{Domain, TypeKind};
 
 /// A part of an object that can go by itself.
@@ -411,28 +411,57 @@ pub fn referenced(text: &str) -> Vec<ObjectRef> {
     if ![":regclass", "OPERATOR("].iter().chain(&BY_OID).any(|word| text.contains(word)) {
         return Vec::new();
     }
+    let object = |(token, part): (Token, Part)| {
+        let object = text.get(token.start + 1..token.end - 1)?.parse().ok()?;
+        Some(ObjectRef { object, part })
+    };
+    mentions(text, |ty| ty == "regclass").into_iter().filter_map(object).collect()
+}
+
+/// The same text where objects have other OIDs.
+pub fn renumbered(text: &str, renumber: &dyn Fn(&mut Oid)) -> String {
+    let (mut out, mut copied) = (String::with_capacity(text.len()), 0);
+    for (token, _) in mentions(text, |ty| ty.starts_with("reg")) {
+        let written = &text[token.start..token.end];
+        if written.replace("NULL", "").contains(char::is_alphabetic) {
+            continue;
+        }
+        out += &text[copied..token.start];
+        // An array has several.
+        for piece in written.split_inclusive(|c: char| !c.is_ascii_digit()) {
+            let digits = piece.trim_end_matches(|c: char| !c.is_ascii_digit());
+            match digits.parse() {
+                Ok(mut object) => {
+                    renumber(&mut object);
+                    out += &format!("{object}{}", &piece[digits.len()..]);
+                }
+                Err(_) => out += piece,
+            }
+        }
+        copied = token.end;
+    }
+    out + &text[copied..]
+}
+
+/// Where a text has OIDs of objects; of its constants, in those of some types.
+fn mentions(text: &str, names_objects: fn(&str) -> bool) -> Vec<(Token, Part)> {
     let Some(tokens) = lex::tokens(text) else { return Vec::new() };
     let word = |i: usize| tokens.get(i).map_or("", |token| &text[token.start..token.end]);
     let mut found = Vec::new();
     for (i, token) in tokens.iter().enumerate() {
-        let number = match token.kind {
+        let is_mention = match token.kind {
             // `pg_type."16390"`
-            Kind::Quoted if i >= 2 && word(i - 1) == "." && BY_OID.contains(&word(i - 2)) => {
-                lex::identifier(text, *token).ok()
-            }
+            Kind::Quoted if i >= 2 && word(i - 1) == "." => BY_OID.contains(&word(i - 2)),
             // `OPERATOR("16390".+)`
-            Kind::Quoted if i >= 2 && word(i - 1) == "(" && word(i - 2) == "OPERATOR" => {
-                lex::identifier(text, *token).ok()
-            }
+            Kind::Quoted => i >= 2 && word(i - 1) == "(" && word(i - 2) == "OPERATOR",
             // `'16390'::regclass`
-            Kind::String if word(i + 1) == "::" && word(i + 2) == "regclass" => {
-                lex::string_value(text, *token).ok().map(std::borrow::Cow::into_owned)
-            }
-            _ => None,
+            Kind::String => word(i + 1) == "::" && names_objects(word(i + 2)),
+            _ => false,
         };
-        let Some(object) = number.and_then(|number| number.parse().ok()) else { continue };
-        let is_array = word(i + 1) == "[" && word(i + 2) == "]";
-        found.push(ObjectRef { object, part: if is_array { Part::Array } else { Part::Whole } });
+        if is_mention {
+            let is_array = word(i + 1) == "[" && word(i + 2) == "]";
+            found.push((*token, if is_array { Part::Array } else { Part::Whole }));
+        }
     }
     found
 }
@@ -450,5 +479,15 @@ mod tests {
         let others = [20_002, 20_004, 20_005, 20_006].map(ObjectRef::whole);
         assert_eq!(found, [&[array], &others[..]].concat());
         assert!(referenced("'x'::regclass").is_empty() && referenced("1 + 1").is_empty());
+    }
+
+    #[test]
+    fn only_what_names_objects_is_renumbered() {
+        let text = |oid: u32| {
+            format!(
+                "'{{{oid},NULL,{oid}}}'::regclass[], '{oid}'::regtype, pg_proc.\"{oid}\"(7), 't7'::regclass, '7'::text"
+            )
+        };
+        assert_eq!(renumbered(&text(7), &|oid| *oid += 10), text(17));
     }
 }

@@ -210,6 +210,19 @@ impl Sequences {
         Ok((at_hand.stands_at(stored, sequence).unwrap_or(stored), leaving))
     }
 
+    /// Has a new sequence stand where another one does for `reader`.
+    pub async fn copy(
+        &self,
+        (reader, from): (&mut Txn, &SequenceDesc),
+        (writer, to): (&mut Txn, &SequenceDesc),
+    ) -> Result<()> {
+        let stored = reader.get(&state_key(from.state)).await?;
+        let stored = SequenceState::decode(stored.as_deref(), from)?;
+        let here = self.in_use.lock().get(&from.state).and_then(|at_hand| at_hand.stands_at(stored, from));
+        writer.put(state_key(to.state), here.unwrap_or(stored).encode()).await?;
+        Ok(())
+    }
+
     /// Learns where sequences stand that this node does not use, for [`Sequences::last_value`].
     pub async fn look_up(&self, db: &Arc<Db>, tables: &[Arc<TableDesc>]) -> Result<()> {
         let mut txn = db.begin(TxnOptions::default());

@@ -1,6 +1,6 @@
 //! CREATE, ALTER and DROP DATABASE.
 //!
-//! A database is a descriptor, and a schema `public` in it. Each of these statements is a transaction of its own.
+//! A database is a descriptor, and what it has of its template ([`super::template`]). Each of these statements is a transaction of its own.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,6 @@ use crate::ast::{
     AlterDatabase, CreateDatabase, DatabaseChange, DatabaseOptions, DropDatabase, Ident, NamespaceChange,
     RoleName, SettingDefault,
 };
-use crate::catalog::namespace::public as public_schema;
 use crate::catalog::{Catalog, DatabaseDesc, Oid, RelationKind, TableDesc};
 use crate::role::denied;
 use crate::session::settings::{Settings, flatten};
@@ -44,15 +43,7 @@ impl Ddl<'_> {
         if !source.database.as_ref().is_some_and(|described| described.is_template) && !self.owns(source) {
             return Err(denied(format!("permission denied to copy database \"{template}\"")));
         }
-        // Nobody fills it meanwhile.
-        let source = self.lock(source.id).await?.ok_or_else(|| no_database(template))?;
-        let is_filled = |object: &TableDesc| {
-            catalog.database_of(object) == source.id
-                && !matches!(object.kind, RelationKind::Schema | RelationKind::Database)
-        };
-        if self.whole_catalog().all().any(|object| is_filled(object)) {
-            return Err(SqlError::unsupported("a template database with tables or other objects"));
-        }
+        self.hold(source.id).await?;
         if !self.lock_name(0, name).await? {
             return Err(database_exists(name));
         }
@@ -64,17 +55,7 @@ impl Ddl<'_> {
             settings: Vec::new(),
         };
         let described = namespace(id, 0, name, RelationKind::Database, owner.id);
-        self.put(TableDesc { database: Some(database), ..described }).await?;
-        // Those of the template.
-        for schema in catalog.all().filter(|s| s.kind == RelationKind::Schema && s.schema == source.id) {
-            let copy = self.node.new_oid().await?;
-            self.put(TableDesc { id: copy, schema: id, ..(**schema).clone() }).await?;
-        }
-        if !catalog.all().any(|s| s.kind == RelationKind::Schema && s.schema == source.id) {
-            let public = self.node.new_oid().await?;
-            self.put(TableDesc { next_attnum: 1, ..public_schema(public, id) }).await?;
-        }
-        Ok(())
+        Box::pin(self.copy_database(source.id, TableDesc { database: Some(database), ..described })).await
     }
 
     /// ALTER DATABASE.

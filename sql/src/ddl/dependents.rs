@@ -345,15 +345,6 @@ impl Ddl<'_> {
             let of_others = |id: &Oid| *id != table.id && *id != oids::TEMPORARY;
             needed.map(|needed| needed.on.object).filter(of_others).collect()
         };
-        let roles = |table: &TableDesc| -> BTreeSet<Oid> {
-            let lists = table.grants.values().chain(table.future_rights.iter().map(|future| &future.list));
-            let named = lists.flatten().flat_map(|granted| [granted.to, granted.by]);
-            let named = named.chain(table.future_rights.iter().map(|future| future.role));
-            let named = named.chain(table.policies.iter().flat_map(|policy| policy.roles.iter().copied()));
-            let named = named.chain(table.event_triggers.iter().map(|trigger| trigger.owner));
-            // Some are always there.
-            named.chain([table.owner]).filter(|role| *role >= FIRST_USER_OID).collect()
-        };
         let catalog = self.catalog();
         let old = catalog.get(new.id);
         let before = old.map_or_else(BTreeSet::new, |old| needs(old));
@@ -364,13 +355,24 @@ impl Ddl<'_> {
             }
             self.hold(*object).await?;
         }
-        let before = old.map_or_else(BTreeSet::new, |old| roles(old));
-        let named: Vec<Oid> = roles(new).difference(&before).copied().collect();
+        let before = old.map_or_else(BTreeSet::new, |old| roles_in(old));
+        let named: Vec<Oid> = roles_in(new).difference(&before).copied().collect();
         if !named.is_empty() {
             self.hold_roles(&named).await?;
         }
         Ok(())
     }
+}
+
+/// The roles that an object names, which could be dropped.
+pub(super) fn roles_in(table: &TableDesc) -> BTreeSet<Oid> {
+    let lists = table.grants.values().chain(table.future_rights.iter().map(|future| &future.list));
+    let named = lists.flatten().flat_map(|granted| [granted.to, granted.by]);
+    let named = named.chain(table.future_rights.iter().map(|future| future.role));
+    let named = named.chain(table.policies.iter().flat_map(|policy| policy.roles.iter().copied()));
+    let named = named.chain(table.event_triggers.iter().map(|trigger| trigger.owner));
+    // Some are always there.
+    named.chain([table.owner]).filter(|role| *role >= FIRST_USER_OID).collect()
 }
 
 /// An object without some parts, and the indexes among them.

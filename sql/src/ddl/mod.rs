@@ -39,6 +39,7 @@ mod rule;
 mod schema;
 mod sequence;
 mod table;
+mod template;
 mod temporary;
 mod trigger;
 mod user_type;

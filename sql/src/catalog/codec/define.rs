@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::{StoredColumn, corrupt, decode_type, encode_type};
+use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
 use crate::catalog::aggregate::{AggregateDesc, Transition};
 use crate::catalog::cast::{CastDesc, Conversion};
 use crate::catalog::function_ref::FunctionRef;
@@ -274,5 +274,32 @@ impl TryFrom<StoredCast> for CastDesc {
                 None => Conversion::Relabel,
             },
         })
+    }
+}
+
+impl StoredAggregate {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        for course in std::iter::once(&mut self.course).chain(&mut self.moving) {
+            new.column(&mut course.state);
+            new.oid(&mut course.function.oid);
+            new.oids(course.last.iter_mut().chain(&mut course.back).map(|function| &mut function.oid));
+        }
+        new.oids(self.combine.iter_mut().chain(&mut self.sort_operator).map(|function| &mut function.oid));
+    }
+}
+
+impl StoredOperator {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        self.left.iter_mut().chain([&mut self.right, &mut self.result]).for_each(|ty| new.column(ty));
+        new.oid(&mut self.function.oid);
+        self.commutator.iter_mut().chain(&mut self.negator).for_each(|other| new.place(&mut other.schema));
+    }
+}
+
+impl StoredCast {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        new.column(&mut self.from);
+        new.column(&mut self.to);
+        new.oids(self.function.iter_mut().map(|function| &mut function.oid));
     }
 }

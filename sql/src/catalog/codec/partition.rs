@@ -3,8 +3,8 @@
 use prost::Message;
 
 use super::{
-    StoredColumn, StoredIndexColumn, corrupt, decode_index_column, decode_type, encode_index_column,
-    encode_type,
+    Renumbering, StoredColumn, StoredIndexColumn, corrupt, decode_index_column, decode_type,
+    encode_index_column, encode_type,
 };
 use crate::catalog::{BoundValue, Edge, PartitionBound, PartitionKey, Strategy, TableDesc};
 use crate::storage::value;
@@ -132,5 +132,18 @@ impl TryFrom<StoredBound> for PartitionBound {
             3 if modulus > 0 => Ok(PartitionBound::Hash { modulus, remainder }),
             _ => Err(corrupt("unknown bound of a partition")),
         }
+    }
+}
+
+impl StoredKey {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        self.columns.iter_mut().for_each(|part| new.key(part));
+    }
+}
+
+impl StoredBound {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        let values = self.values.iter_mut().chain(&mut self.to);
+        values.filter_map(|stored| stored.value.as_mut()).for_each(|value| new.column(value));
     }
 }

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::{StoredView, corrupt};
+use super::{Renumbering, StoredView, corrupt};
 use crate::catalog::{PolicyCommand, PolicyDesc, ViewDesc};
 use crate::{Result, SqlError};
 
@@ -53,5 +53,12 @@ impl TryFrom<StoredPolicy> for PolicyDesc {
             using: stored.using.map(ViewDesc::from),
             check: stored.check.map(ViewDesc::from),
         })
+    }
+}
+
+impl StoredPolicy {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        new.oid(&mut self.id);
+        self.using.iter_mut().chain(&mut self.check).for_each(|condition| new.view(condition));
     }
 }

@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::define::StoredAggregate;
-use super::{StoredColumn, corrupt, decode_type, encode_type};
+use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
 use crate::catalog::event_trigger::{CommandEvent, EventTriggerDesc};
 use crate::catalog::routine::{ArgDesc, ArgMode, Language, ResultDesc, RoutineDesc};
 use crate::catalog::trigger::{TriggerDesc, TriggerState, TriggerTiming};
@@ -289,5 +289,25 @@ impl TryFrom<StoredEventTrigger> for EventTriggerDesc {
             enabled: TriggerState::of_letter(stored.enabled as u8)
                 .ok_or_else(|| corrupt("unknown state of a trigger"))?,
         })
+    }
+}
+
+impl StoredRoutine {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        self.args.iter_mut().chain(&mut self.result).for_each(|value| new.column(value));
+        self.aggregate.iter_mut().for_each(|aggregate| aggregate.renumber(new));
+    }
+}
+
+impl StoredTrigger {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        new.oids([&mut self.id, &mut self.function, &mut self.referenced, &mut self.parent]);
+        self.condition.iter_mut().for_each(|condition| new.text(condition));
+    }
+}
+
+impl StoredEventTrigger {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        new.oids([&mut self.id, &mut self.function]);
     }
 }

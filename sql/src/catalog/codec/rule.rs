@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::corrupt;
+use super::{Renumbering, corrupt};
 use crate::SqlError;
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::{RuleDesc, RuleEvent};
@@ -66,5 +66,12 @@ impl TryFrom<StoredRule> for RuleDesc {
         let uses = uses.into_iter().map(used).collect();
         let event = event.ok_or_else(|| corrupt("a rule for an unknown event"))?;
         Ok(RuleDesc { id, name, event, is_instead, condition, actions, uses })
+    }
+}
+
+impl StoredRule {
+    pub(super) fn renumber(&mut self, new: &Renumbering) {
+        new.oid(&mut self.id);
+        new.oids(self.uses.iter_mut().map(|used| &mut used.object));
     }
 }
