@@ -22,6 +22,15 @@ pub trait SessionView: Send + Sync {
     fn clock_micros(&self) -> u64;
     /// 64 random bits (through the node's `Rng`).
     fn random(&self) -> u64;
+    /// The same for `random()`, which after [`SessionView::set_seed`] are no secret.
+    fn seeded_random(&self) -> u64 {
+        self.random()
+    }
+    /// `setseed`
+    fn set_seed(&self, seed: f64) -> Result<()> {
+        let _ = seed;
+        Err(SqlError::unsupported("setseed here"))
+    }
     /// Fails once the statement is to end.
     fn check_cancel(&self) -> Result<()> {
         Ok(())

@@ -2,6 +2,7 @@
 
 use super::args::*;
 use super::{Body, Builtin, Kernel};
+use crate::expr::EvalContext;
 use crate::types::Datum;
 use crate::types::TypeKind;
 use crate::types::builtin::{Float4, Float8, Int2, Int4, Int8};
@@ -387,10 +388,20 @@ static FLOATS: &[Builtin] = &[
         "random",
         &[],
         Float8,
-        Body::Context(|c, _| Ok(Datum::Float8(random_unit(c.session.random())))),
+        Body::Context(|c, _| Ok(Datum::Float8(random_unit(c.session.seeded_random())))),
     )
     .volatile(),
+    Builtin::new("setseed", &[Float8], TypeKind::Void, Body::Context(set_seed)).volatile(),
 ];
+
+fn set_seed(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let seed = float8(&args[0]);
+    if !(-1.0..=1.0).contains(&seed) {
+        let message = format!("setseed parameter {seed} is out of allowed range [-1,1]");
+        return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
+    }
+    context.session.set_seed(seed).map(|()| Datum::text(""))
+}
 
 static NUMERICS: &[Builtin] = &[
     num2!("numeric_add", Num::add).operator("+").kernel(Kernel::Add),

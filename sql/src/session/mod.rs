@@ -33,6 +33,7 @@ mod role;
 mod routine;
 mod run;
 mod schema;
+mod seeded;
 mod served;
 mod set;
 pub mod settings;

@@ -300,6 +300,7 @@ impl Session {
             let mut effects = self.effects.lock();
             effects.drawn.begin(Vec::new());
             effects.began = Some(now);
+            effects.seeded_before = effects.seeded;
         }
         self.statement_time = None;
         self.journal.in_block = self.in_block();

@@ -603,6 +603,7 @@ impl Session {
             let begins_anew = !self.routines.is_inside();
             if begins_anew {
                 effects.objects.lock().go_back();
+                effects.seeded = effects.seeded_before;
             }
             let uses_advisory = begins_anew && std::mem::take(&mut effects.uses_advisory);
             (std::mem::take(&mut effects.wanted), uses_advisory)

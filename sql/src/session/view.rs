@@ -17,6 +17,7 @@ use super::node::SqlNode;
 use super::past::catalog_of_rights;
 use super::role::check_identity;
 use super::run::read_only;
+use super::seeded::Seeded;
 use super::settings::Settings;
 use super::source::Source;
 use super::statements::Statements;
@@ -66,6 +67,10 @@ pub struct Effects {
     pub announced: Vec<Message>,
     /// What functions have got from outside of the database.
     pub drawn: Drawn,
+    /// What `random()` draws from after `setseed`.
+    pub seeded: Option<Seeded>,
+    /// The same when the statement began, which may have to begin anew.
+    pub seeded_before: Option<Seeded>,
     /// When what the client waits for began, by the clock. The time that functions see may be an earlier one: that of a cursor, or
     /// of a statement that runs again with its transaction.
     pub began: Option<u64>,
@@ -296,6 +301,22 @@ impl SessionView for View {
         let rng = &self.node.db().store().env().rng;
         let bits = self.effects.lock().drawn.next(Origin::Random, || Some(rng.next_u64()));
         bits.expect("there are always more")
+    }
+
+    fn seeded_random(&self) -> u64 {
+        let rng = &self.node.db().store().env().rng;
+        let mut effects = self.effects.lock();
+        let Effects { drawn, seeded, .. } = &mut *effects;
+        let draw = || Some(seeded.as_mut().map_or_else(|| rng.next_u64(), Seeded::draw));
+        drawn.next(Origin::Random, draw).expect("there are always more")
+    }
+
+    fn set_seed(&self, seed: f64) -> Result<()> {
+        let mut effects = self.effects.lock();
+        // What is drawn behind it would be remembered, and then be drawn once more.
+        effects.drawn.settle();
+        effects.seeded = Some(Seeded::new(seed));
+        Ok(())
     }
 
     fn current_user(&self) -> String {

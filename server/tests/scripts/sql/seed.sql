@@ -1,0 +1,11 @@
+-- After setseed, random() has PostgreSQL's numbers.
+CREATE TABLE samples (id serial, value float8);
+SELECT setseed(0.42);
+SELECT random(), gen_random_uuid() IS NOT NULL AS apart, random();
+-- Also where a statement begins anew, as for values of a sequence.
+INSERT INTO samples (value) SELECT random() FROM generate_series(1, 100);
+SELECT min(value), max(value), random() FROM samples;
+SELECT setseed(-1);
+SELECT random();
+SELECT setseed(1.5);
+SELECT setseed('NaN');
