@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Runs PostgreSQL's isolation specs with its own tester, and holds the output against what PostgreSQL expects.
 
-Usage: run.py BINARY FOLDER [SPEC…]
+Usage: run.py [--no-retries] BINARY FOLDER [SPEC…]
 
 FOLDER is src/test/isolation of PostgreSQL 15's sources (`apt-get source postgresql-15`); Debian's postgresql-15 has the
 tester. Sessions begin in READ COMMITTED, as there. What differs is left in FOLDER/results, for `diff` with FOLDER/expected.
 `differing.txt` says which specs differ, and why; the run fails where that is not true any more.
+With `--no-retries` sessions are shown the conflicts that a node gets past by itself, and the specs marked `*` there do not differ.
 """
 
 import contextlib
@@ -38,13 +39,14 @@ def node(binary):
             process.wait()
 
 
-def output(port, spec):
+def output(port, spec, retries):
     """What the tester says of a spec in a new database."""
     server = f"host=127.0.0.1 port={port} user=postgres"
     anew = ["-c", f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)", "-c", f"CREATE DATABASE {DATABASE}"]
     subprocess.run(["psql", "-qX", f"{server} dbname=postgres", *anew], check=True, capture_output=True)
     environment = os.environ | {
-        "PGOPTIONS": r"-c default_transaction_isolation=read\ committed -c datestyle=Postgres,MDY",
+        "PGOPTIONS": r"-c default_transaction_isolation=read\ committed -c datestyle=Postgres,MDY"
+        f" -c cairn.retry_conflicts={retries}",
         "PG_TEST_TIMEOUT_DEFAULT": str(STEP_LIMIT),
     }
     streams = {"input": spec.read_bytes(), "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
@@ -65,21 +67,23 @@ def is_as_expected(folder, name, found):
     return False
 
 
-def reasons():
+def reasons(retries):
     """Why specs differ, by their names."""
     lines = [line for line in DIFFERING.read_text().splitlines() if line and not line.startswith("#")]
-    return dict(line.split(maxsplit=1) for line in lines)
+    listed = (line.split(maxsplit=1) for line in lines)
+    return {name.rstrip("*"): why for name, why in listed if retries or not name.endswith("*")}
 
 
 def main():
-    binary, folder, *names = sys.argv[1:]
+    retries = sys.argv[1] != "--no-retries"
+    binary, folder, *names = sys.argv[1 if retries else 2 :]
     folder = pathlib.Path(folder)
     names = names or re.findall(r"^test: (\S+)", (folder / "isolation_schedule").read_text(), re.M)
     (folder / "results").mkdir(exist_ok=True)
-    known, same, surprises = reasons(), 0, []
+    known, same, surprises = reasons(retries), 0, []
     with node(binary) as port:
         for name in names:
-            is_same = is_as_expected(folder, name, output(port, folder / "specs" / f"{name}.spec"))
+            is_same = is_as_expected(folder, name, output(port, folder / "specs" / f"{name}.spec", retries))
             same += is_same
             if is_same == (name in known):
                 surprises.append(name)
