@@ -21,7 +21,7 @@ use crate::gateway::circles::unless_in_circle;
 use crate::gateway::held_locks::{HeldLocks, Released};
 use crate::gateway::intents::Intents;
 use crate::gateway::over_crews::WritesByCrew;
-use crate::gateway::participant::{Participant, Parts, Writes};
+use crate::gateway::participant::{LockingRead, Participant, Parts, Writes};
 use crate::gateway::read_set::ReadSet;
 use crate::gateway::references::Certain;
 use crate::gateway::rest::Rest;
@@ -744,7 +744,7 @@ impl Txn {
             return Ok(());
         }
         self.make_room_for_locks().await?;
-        let at = if reads && self.participant.is_there() { Some(self.next_read().await?) } else { None };
+        let at = if reads && self.participant.is_there() { Some(self.locking_read().await?) } else { None };
         let key = Bytes::copy_from_slice(key);
         let Parts { participant, asking, locks, .. } = self.parts();
         let drawn = if is_apart {
@@ -754,7 +754,23 @@ impl Txn {
             participant.lock(&asking, locks, (&key, hash), strength, at).await?
         };
         locks.took(key, hash, strength, since);
-        if at == Some(Timestamp::ZERO) { self.take_drawn(drawn) } else { Ok(()) }
+        match at {
+            Some(_) if self.wants_snapshot => return self.take_drawn(drawn),
+            Some(_) => (self.read_ts, self.is_readable) = (drawn.max(self.read_ts), true),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// How a leaseholder on another node is to read a key that it locks. While a SERIALIZABLE transaction has seen nothing but what it
+    /// has locked, its snapshot can move without a refresh: so that one moves it where it has to, and is not asked twice.
+    async fn locking_read(&mut self) -> Result<LockingRead, TxnError> {
+        let may_move = self.options.isolation == Isolation::Serializable
+            && !self.wants_snapshot
+            && self.expected.is_none()
+            && !self.has_read();
+        let at = if may_move && !self.is_readable { Timestamp::ZERO } else { self.next_read().await? };
+        Ok(LockingRead { at, may_move })
     }
 
     /// Keeps the locks in memory within bounds.
@@ -1029,11 +1045,26 @@ impl Txn {
         keys: Vec<KeyWrite>,
         absent: bool,
     ) -> Result<Timestamp, TxnError> {
+        if self.participant.is_there() {
+            self.spare_last_snapshot().await?;
+        }
         let read_ts = self.snapshot().await?;
         let identity = self.new_identity(keys[0].key.clone());
         self.earlier_reads.append(&mut self.reads);
         let Parts { participant, asking, locks, earlier_reads, .. } = self.parts();
         participant.commit(&asking, locks, earlier_reads, Writes { identity, read_ts, keys, absent }).await
+    }
+
+    /// Where the last statement of READ COMMITTED has read nothing, nothing will be at its snapshot, and the commit does not go by it: no
+    /// leaseholder need be asked for one.
+    pub(crate) async fn spare_last_snapshot(&mut self) -> Result<(), TxnError> {
+        let is_unused = self.options.isolation == Isolation::ReadCommitted && self.wants_snapshot;
+        if !is_unused || self.start_ts.is_zero() || self.expected.is_some() {
+            return Ok(());
+        }
+        self.pin_something().await?;
+        let now = self.db.now().await?;
+        self.take_drawn(now)
     }
 
     /// Commits a transaction that does nothing but insert many keys, ascending and distinct, in one
@@ -1279,6 +1310,13 @@ impl Txn {
         self.locks.iter().any(|lock| lock.seen.is_some())
     }
 
+    /// Whether anything was read that has to be refreshed when the snapshot moves.
+    fn has_read(&self) -> bool {
+        !self.reads.is_empty()
+            || !self.earlier_reads.is_empty()
+            || self.aside.iter().any(|side| !side.reads.is_empty() || !side.earlier_reads.is_empty())
+    }
+
     /// Moves a SERIALIZABLE transaction's snapshot to `least`, or to now, if nothing that it read has changed up to
     /// there. What has been read makes it go no further than it must: what others have committed behind `least` does
     /// not matter then.
@@ -1286,14 +1324,11 @@ impl Txn {
         if self.wants_snapshot {
             return self.draw_snapshot().await.map(|_| ());
         }
-        let has_read = !self.reads.is_empty()
-            || !self.earlier_reads.is_empty()
-            || self.aside.iter().any(|side| !side.reads.is_empty() || !side.earlier_reads.is_empty());
         let upto = match least {
             _ if self.expected.is_some() && self.db.is_apart() => {
                 Box::pin(self.draw_over_crews(false)).await?
             }
-            Some(least) if has_read => least,
+            Some(least) if self.has_read() => least,
             _ => self.db.now().await?,
         };
         if self.db.is_apart() {

@@ -87,6 +87,7 @@ impl Txn {
             let (_, keys) = writes.pop_first().expect("there are some");
             return self.commit_keys_here(keys, absent).await;
         }
+        self.spare_last_snapshot().await?;
         if self.wants_snapshot {
             self.draw_apart().await?;
         }

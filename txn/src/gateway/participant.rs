@@ -107,6 +107,15 @@ pub(crate) struct Point {
     pub(crate) read_ts: Timestamp,
 }
 
+/// The read of a key that goes with its lock.
+#[derive(Clone, Copy)]
+pub(crate) struct LockingRead {
+    /// The snapshot; zero: one is drawn behind the lock.
+    pub(crate) at: Timestamp,
+    /// One is drawn, too, if the key has a newer version.
+    pub(crate) may_move: bool,
+}
+
 /// The newest version of a locked key; the value is in the caller's buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct LockedPoint {
@@ -303,15 +312,15 @@ impl Participant {
         }
     }
 
-    /// Locks a key, waiting for others. `reads`: [`Participant::read_locked`] follows, at this snapshot; it may be read with
-    /// the lock. Returns the snapshot that was drawn for that.
+    /// Locks a key, waiting for others. `reads`: [`Participant::read_locked`] follows; it may be read with
+    /// the lock. Returns the snapshot at which it was.
     pub(crate) async fn lock(
         &mut self,
         asking: &Asking<'_>,
         locks: &mut HeldLocks,
         (key, hash): (&Bytes, KeyHash),
         strength: LockStrength,
-        reads: Option<Timestamp>,
+        reads: Option<LockingRead>,
     ) -> Result<Timestamp, TxnError> {
         match self {
             Participant::Here(here) => {

@@ -8,7 +8,7 @@
 //! keys there, and there is nothing uncertain to look through.
 //!
 //! - SERIALIZABLE draws it at the first leaseholder that it reads at, with that read. At each further one it draws again, and moves there if nothing that
-//!   it has read elsewhere has changed since.
+//!   it has read elsewhere has changed since. Who has only locked so far draws it with the next lock.
 //! - The other levels cannot move a snapshot that was read at, and draw it above the clocks of all; but for a statement of READ COMMITTED on one row.
 //! - What was planned without locks has it drawn under the watch of whoever draws it ([`super::catalog`]).
 //!

@@ -17,7 +17,8 @@ use super::follower::Near;
 use super::held_locks::{HeldLocks, Released, Seen};
 use super::intents::Intents;
 use super::participant::{
-    Asking, LockedPoint, Point, Preparing, Settling, Shown, Terms, Writes, add_released, is_written_out,
+    Asking, LockedPoint, LockingRead, Point, Preparing, Settling, Shown, Terms, Writes, add_released,
+    is_written_out,
 };
 use super::read_set::ReadSet;
 use super::remote::{Asked, RemoteLeaseholder, RemoteSession, Reply};
@@ -396,21 +397,24 @@ impl There {
         Ok(if is_ready { self.near.take() } else { None })
     }
 
-    /// Returns the snapshot that was drawn for a read at zero.
+    /// Returns the snapshot at which the key was read, if it was.
     pub(super) async fn lock(
         &mut self,
         asking: &Asking<'_>,
         locks: &mut HeldLocks,
         key: &Bytes,
         strength: LockStrength,
-        reads: Option<Timestamp>,
+        reads: Option<LockingRead>,
     ) -> Result<Timestamp, TxnError> {
-        let read = reads.map(|at| ReadLocked { read_ts: at.0, own: self.own_view(asking, asking.seq) });
+        let own = self.own_view(asking, asking.seq);
+        let read = reads.map(|LockingRead { at, may_move }| ReadLocked { read_ts: at.0, own, may_move });
         let body = Body::Lock(Lock { key: key.clone(), strength: strength.number(), read });
         let reply = self.step(asking, locks, body).await?;
-        let Some(at) = reads else { return Ok(Timestamp::ZERO) };
+        if reads.is_none() {
+            return Ok(Timestamp::ZERO);
+        }
         let Outcome::Locked(locked) = reply.outcome else { return Err(malformed()) };
-        let read_ts = if at.is_zero() { Timestamp(locked.read_ts) } else { at };
+        let read_ts = Timestamp(locked.read_ts);
         self.locked = Some((key.clone(), read_ts, locked));
         Ok(read_ts)
     }
@@ -428,7 +432,7 @@ impl There {
             let held = locks.find(key, hash).and_then(|lock| lock.taken.last());
             let strength = held.map_or(LockStrength::Share, |(strength, _)| *strength);
             let key = Bytes::copy_from_slice(key);
-            self.lock(asking, locks, &key, strength, Some(at)).await?;
+            self.lock(asking, locks, &key, strength, Some(LockingRead { at, may_move: false })).await?;
         }
         let (_, read_ts, locked) = self.locked.take().ok_or_else(malformed)?;
         let Locked { value, ts, newer, is_own, .. } = locked;

@@ -566,7 +566,7 @@ impl Leaseholder {
         let locks = &mut step.kept.locks;
         let Some(read) = read else { return Ok(DONE) };
         let draws = read.read_ts == 0;
-        let read_ts = self.drawn_unless_given(read.read_ts).await?;
+        let mut read_ts = self.drawn_unless_given(read.read_ts).await?;
         if let (Some(holder), Some(view)) = (&holder, &read.own) {
             let own = SeenIntents { holder, ignored: &view.ignored(), seq: view.seq };
             if let Some(written) = self.seen_intent(own, &key)? {
@@ -580,7 +580,10 @@ impl Leaseholder {
         // Above every version that is there, and below every one that could come if the lock were lost.
         let upto = self.store.hlc().last();
         let mut value = Vec::new();
-        let found = self.read_locked(&key, hash, read_ts, &mut value)?;
+        let mut found = self.read_locked(&key, hash, read_ts, &mut value)?;
+        if found.newer && read.may_move {
+            (read_ts, found.newer) = (self.draw().await?, false);
+        }
         self.confirm_newest(step.patience.cancel).await?;
         self.expect(step.node, step.expected.filter(|_| draws))?;
         let value = found.exists.then(|| Bytes::from(value));

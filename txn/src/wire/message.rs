@@ -647,6 +647,9 @@ pub struct ReadLocked {
     /// Set where the transaction has intents.
     #[prost(message, optional, tag = "2")]
     pub own: Option<OwnView>,
+    /// Nothing rests on the snapshot: where the version is newer, another one is drawn.
+    #[prost(bool, tag = "3")]
+    pub may_move: bool,
 }
 
 /// Locks those of some keys that nobody else has ([`crate::leaseholder::lock`]).

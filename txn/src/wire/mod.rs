@@ -70,7 +70,7 @@
 //! begins. That this one still is the leaseholder is confirmed after the draw. So a snapshot lies above
 //! everything that was acknowledged before it was asked for, however the clocks of the two nodes differ: with one range
 //! there is no uncertainty. Where a snapshot moves (a refresh), the gateway's own clock will do, which has passed what
-//! made it move.
+//! made it move. One at which nothing was read is moved by the leaseholder, with the lock for which it has to ([`ReadLocked`]).
 //!
 //! A gateway registers its read timestamps itself ([`crate::leaseholder::live`]), and each request announces
 //! the oldest, which is pinned at the leaseholder until a later announcement. Before it asks for a snapshot it pins a
@@ -106,7 +106,7 @@ pub use cairn_kv::seam::NodeId;
 pub use message::*;
 
 /// Newest version of requests and answers that this binary understands; the one it sends.
-pub const WIRE_VERSION: u32 = 9;
+pub const WIRE_VERSION: u32 = 10;
 
 /// No encoded request or answer is longer.
 pub const MAX_MESSAGE_BYTES: usize = (4 << 20) + (1 << 20);
