@@ -795,20 +795,25 @@ impl RemoteSession {
         if !self.is_open() {
             return;
         }
-        self.over();
         let link = Arc::clone(&self.link);
         let (gateway, committed) = (self.gateway, self.committed.0);
-        let txn = TxnRef { step: self.txn.step + 1, ..self.txn };
+        let lease = link.sessions.lock().lease(self.txn.number);
+        let txn = TxnRef { step: self.txn.step + 1, lease, ..self.txn };
+        self.is_over = true;
+        // From then on each request announces it as ended, this one too, which would end it without the word that it has committed.
+        if committed == 0 {
+            self.over();
+        }
         let strays = u64::from(self.is_stray);
         link.strays.fetch_add(strays, Ordering::SeqCst);
         let task = async move {
-            // Its number is announced as ended, so this is in vain only while older ones are open.
             let end = request_of(Some(txn), Body::End(End { confirm_at: 0, committed }));
             let step = SentStep::of(gateway, txn, &end);
             while let Err(Failed::NotSent(_) | Failed::Unknown(_)) = link.call(Some(&step), end.clone()).await
             {
                 link.store.env().runtime.sleep(LONGEST_PAUSE).await;
             }
+            link.sessions.lock().over(txn.number);
             link.strays.fetch_sub(strays, Ordering::SeqCst);
             link.stray_ended.notify_waiters();
         };
