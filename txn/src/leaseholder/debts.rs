@@ -4,6 +4,8 @@
 //! each range gets one entry for all of them, and these share a record of the log with the removals of what was paid before. So a commit over
 //! ranges costs one sync and one round of messages, as any other. Whoever waits for a key that is owed ends the gathering.
 //!
+//! What commits over crews leave to replicate goes the same way ([`super::endings`]).
+//!
 //! What was paid before is known by the key's newest version, which is that one or a later one. Unless that was a deletion and is collected: but
 //! thresholds wait for latches, so where one has passed the commit, that was paid.
 
@@ -14,13 +16,14 @@ use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, VersionWrite};
 use cairn_kv::{Timestamp, mvcc, thresholds};
 use cairn_raft::store::MAX_COMMAND_BYTES;
-use futures_util::future::join;
+use futures_util::future::join3;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, OwnedRwLockReadGuard, RwLock};
 
 use super::Leaseholder;
 use super::commit::changed_leaseholder;
+use super::endings::Ending;
 use super::latch::LatchGuard;
 use super::ranges::WRITE_FRAME;
 use crate::TxnError;
@@ -47,12 +50,14 @@ pub(super) struct Debts {
 
 /// What is replicated together.
 #[derive(Default)]
-struct Gathered {
+pub(super) struct Gathered {
     /// With their latches: so no two have a key in common.
     debts: Vec<(Owed, LatchGuard)>,
     /// Of records that nobody needs any more.
     removals: Vec<RawWrite>,
-    is_wanted: Arc<Notify>,
+    /// Of commits over crews, whose keys are latched, too.
+    pub(super) endings: Vec<Ending>,
+    pub(super) is_wanted: Arc<Notify>,
 }
 
 impl Leaseholder {
@@ -74,13 +79,13 @@ impl Leaseholder {
     }
 
     /// Adds to what is gathered.
-    fn put_off(self: &Arc<Leaseholder>, add: impl FnOnce(&mut Gathered)) {
+    pub(super) fn put_off<T>(self: &Arc<Leaseholder>, add: impl FnOnce(&mut Gathered) -> T) -> T {
         let mut slot = self.debts.gathered.lock();
         if let Some(gathered) = &mut *slot {
             return add(gathered);
         }
         let gathered = slot.insert(Gathered::default());
-        add(gathered);
+        let added = add(gathered);
         let (is_wanted, alive) = (Arc::clone(&gathered.is_wanted), Arc::downgrade(self));
         drop(slot);
         let runtime = Arc::clone(&self.store.env().runtime);
@@ -92,13 +97,15 @@ impl Leaseholder {
             }
             let Some(leaseholder) = alive.upgrade() else { return };
             let gathered = leaseholder.debts.gathered.lock().take();
-            let Gathered { debts, removals, .. } = gathered.expect("only this task takes it");
-            let (_, removed) = join(leaseholder.pay_debts(debts), leaseholder.remove_records(removals)).await;
+            let Gathered { debts, removals, endings, .. } = gathered.expect("only this task takes it");
+            let (paid, ended) = (leaseholder.pay_debts(debts), leaseholder.end_together(endings));
+            let ((), (), removed) = join3(paid, ended, leaseholder.remove_records(removals)).await;
             if let Err(error) = removed {
                 tracing::debug!(%error, "records of commits are left to recovery");
             }
         };
         self.store.env().runtime.spawn("end of commits over ranges", Box::pin(task));
+        added
     }
 
     /// Pays, then releases the latches, and has the records removed.
@@ -162,7 +169,7 @@ impl Leaseholder {
 }
 
 /// Parts of which each fits a command.
-fn by_commands<T: Message>(all: Vec<T>) -> Vec<Vec<T>> {
+pub(super) fn by_commands<T: Message>(all: Vec<T>) -> Vec<Vec<T>> {
     let (mut parts, mut bytes): (Vec<Vec<T>>, usize) = (Vec::new(), 0);
     for one in all {
         let len = one.encoded_len() + WRITE_FRAME;

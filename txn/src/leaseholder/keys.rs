@@ -78,7 +78,7 @@ impl Keys {
             Body::AskIntents(asked) => asked.keys.iter().all(|key| self.have(key)),
             Body::Split(split) | Body::SplitApart(split) | Body::Merge(split) => self.have(&split.key),
             Body::Clear(clear) => span(&clear.span),
-            Body::Conclude(conclude) => span(&conclude.span),
+            Body::Conclude(conclude) => conclude.words.iter().all(|word| span(&word.span)),
             Body::Warn(warn) => span(&warn.span),
             Body::DrawOver(over) => over.spans.iter().all(span),
             Body::CollectGarbage(collect) => collect.spans.iter().all(span),

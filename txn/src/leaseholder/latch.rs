@@ -88,6 +88,8 @@ pub struct LatchSet {
     notify: Notify,
     /// Is told when somebody waits, where the writer is in no hurry until then.
     is_wanted: Option<Arc<Notify>>,
+    /// Somebody waits for it, or has.
+    was_wanted: AtomicBool,
 }
 
 /// What a latch set means to a reader.
@@ -116,6 +118,7 @@ impl LatchSet {
             released: AtomicBool::new(false),
             notify: Notify::new(),
             is_wanted: None,
+            was_wanted: AtomicBool::new(false),
         }
     }
 
@@ -195,7 +198,26 @@ impl LatchSet {
             if self.released.load(Ordering::SeqCst) || self.poisoned.load(Ordering::SeqCst) || is_enough() {
                 return;
             }
-            self.is_wanted.iter().for_each(|is_wanted| is_wanted.notify_one());
+            self.want();
+            notified.await;
+        }
+    }
+
+    /// Somebody waits for it: its writer is to put nothing off.
+    pub fn want(&self) {
+        self.is_wanted.iter().for_each(|is_wanted| is_wanted.notify_one());
+        if !self.was_wanted.swap(true, Ordering::SeqCst) {
+            self.notify.notify_waiters();
+        }
+    }
+
+    /// Completes when that is so.
+    pub async fn wanted(&self) {
+        loop {
+            let notified = self.notify.notified();
+            if self.was_wanted.load(Ordering::SeqCst) {
+                return;
+            }
             notified.await;
         }
     }

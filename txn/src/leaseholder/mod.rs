@@ -16,7 +16,8 @@
 //! - [`tenure`], [`resume`]: from when to when all of this holds, and what outlives it
 //! - [`watched`], [`followed`]: commits that gateways want to know of
 //! - [`ranges`]: commands and commits over several ranges; [`debts`]: what these leave to do
-//! - [`keys`], [`prepared`]: where there are several crews, whose keys are whose, and commits over them; [`staging`]: their parallel commit
+//! - [`keys`], [`prepared`]: where there are several crews, whose keys are whose, and commits over them; [`staging`]: their parallel commit;
+//!   [`endings`]: what follows their answer
 //!
 //! The local gateway calls it as functions on plain arguments ([`crate::wire`] tells of the others). All that is here is
 //! there once a crew, and belongs to user keys, whatever ranges they lie in.
@@ -26,6 +27,7 @@ pub mod commit;
 pub mod commit_intents;
 pub mod committers;
 mod debts;
+mod endings;
 mod expel;
 pub mod followed;
 pub mod intent_holder;
@@ -69,6 +71,7 @@ use parking_lot::Mutex;
 
 use self::committers::Committers;
 use self::debts::Debts;
+use self::endings::Words;
 use self::followed::Followed;
 use self::intent_holder::{IntentHolder, IntentHolders};
 use self::keys::Keys;
@@ -116,6 +119,8 @@ pub struct Leaseholder {
     resolve_lag: Duration,
     /// Commits over ranges that are not through.
     debts: Debts,
+    /// What other crews have yet to be told of commits that were decided here.
+    words: Words,
     /// Mistakes planted by tests.
     pub faults: Faults,
     /// The range whose lease it has: that stands for its crew.
@@ -186,6 +191,7 @@ impl Leaseholder {
             live: LiveTxns::new(thresholds.gc),
             resolve_lag: Duration::from_micros(config.resolve_lag_micros),
             debts: Debts::default(),
+            words: Words::default(),
             faults: config.faults,
             captain,
             lease,

@@ -10,7 +10,7 @@
 //!    those with writes lay them as intents, all but the one that has the *anchor*.
 //! 3. **Decide.** That one's own values, the marker (R7) and a record that names the spans of the others' intents are one entry of its log:
 //!    there the transaction commits, or nowhere. The client has its answer.
-//! 4. **Conclude.** The intents become versions, and their latches go. When that is so everywhere the record goes.
+//! 4. **Conclude.** The intents become versions, and their latches go. When that is so everywhere the record goes ([`super::endings`]).
 //!
 //! Where one leaseholder alone has writes, there are no intents, and no record: it is its commit as ever. Where all have some, and the keys are
 //! few, the anchor's leaseholder lays intents, too, with a staging record, and the client has its answer after the second step ([`super::staging`]).
@@ -73,6 +73,7 @@ use tokio::sync::{Notify, oneshot};
 use super::admit::behind;
 use super::commit::{Choice, KeyWrite, TxnIdentity, changed_leaseholder};
 use super::commit_intents::{self, Counted, Decision};
+use super::endings::WORD_IS_DUE;
 use super::intent_holder::IntentHolder;
 use super::latch::{LatchGuard, LatchSet};
 use super::lock::{Patience, TakenLock};
@@ -81,7 +82,6 @@ use super::ranges::{lay_commit, propose_apart, replacement, resolution};
 use super::record::{RecordSpan, RecordStatus, TxnRecord};
 use super::slot::KeyHash;
 use super::{Leaseholder, Own};
-use crate::crews::parts_of;
 use crate::gateway::held_locks::HeldLock;
 use crate::gateway::read_set::ReadSet;
 use crate::wire::convert::{flatten, intervals, malformed};
@@ -138,6 +138,13 @@ impl What {
         }
     }
 
+    fn latched(&self) -> Option<&LatchSet> {
+        match self {
+            What::Latched(latch, _) => Some(latch),
+            What::Laid(_) => None,
+        }
+    }
+
     fn own(&self) -> Own<'_> {
         match self {
             What::Latched(latch, _) => Own { latch: Some(latch), holder: None, crosses: true },
@@ -158,6 +165,8 @@ struct State {
     is_at_rest: bool,
     /// Somebody sees to its end.
     is_ending: bool,
+    /// When it has committed, by the anchor's word.
+    word: Option<Timestamp>,
     has_ended: bool,
     /// Whether it has committed is not known before the lease is over.
     is_lost: bool,
@@ -261,6 +270,7 @@ impl Prepared {
             staging: None,
             is_at_rest: false,
             is_ending: false,
+            word: None,
             has_ended: false,
             is_lost: false,
         };
@@ -595,9 +605,11 @@ impl Leaseholder {
         let never = CancelToken::default();
         if let Some(prepared) = self.prepared.find(&identity.txn_id)
             && !self.faults.answer_undecided
-            && !self.unless_over(&never, prepared.has_ended()).await?
         {
-            return Err(self.outcome_unknown());
+            prepared.what.latched().into_iter().for_each(LatchSet::want);
+            if !self.unless_over(&never, prepared.has_ended()).await? {
+                return Err(self.outcome_unknown());
+            }
         }
         if let Some(record) = self.record_of(identity)? {
             match record.status() {
@@ -612,24 +624,42 @@ impl Leaseholder {
         Ok(Ended::default())
     }
 
-    /// Has a transaction's intents become versions that has committed elsewhere; returns when there are none in the span any more.
-    pub(super) async fn take_conclusion(self: &Arc<Leaseholder>, word: &Conclude) -> Result<(), TxnError> {
-        let txn_id = TxnId::try_from(&word.txn_id[..]).map_err(|_| malformed())?;
-        let never = CancelToken::default();
-        if let Some(prepared) = self.prepared.find(&txn_id) {
+    /// Has the intents of transactions become versions that have committed elsewhere; returns when there are none in the spans any more.
+    pub(super) async fn take_conclusions(
+        self: &Arc<Leaseholder>,
+        words: &[Conclude],
+    ) -> Result<(), TxnError> {
+        let (mut told, never) = (Vec::new(), CancelToken::default());
+        for word in words {
+            let txn_id = TxnId::try_from(&word.txn_id[..]).map_err(|_| malformed())?;
+            let Some(prepared) = self.prepared.find(&txn_id) else { continue };
+            prepared.state.lock().word = Some(Timestamp(word.commit_ts));
+            prepared.changed.notify_waiters();
             self.leave_prepared(&prepared, Timestamp(word.commit_ts));
+            told.push(prepared);
+        }
+        for prepared in told {
             self.unless_over(&never, prepared.has_ended()).await?;
         }
         self.confirm_newest(&never).await
     }
 
-    /// Asks the anchor's leaseholder how a transaction has ended. `None`: by then this tenure is over.
+    /// Asks the anchor's leaseholder how a transaction has ended, unless that one says it before anybody has to know. `None`: by then this tenure is over.
     async fn ask_anchor(&self, prepared: &Prepared) -> Option<Ended> {
         if self.faults.abort_unasked {
             return Some(Ended::default());
         }
         if self.faults.commit_unasked {
             return Some(Ended { commit_ts: prepared.what.commits_at().0, ignored: Vec::new() });
+        }
+        // What an earlier leaseholder has left may be long over, and large transactions keep others out by more than latches.
+        if let Some(latched) = prepared.what.latched().filter(|_| prepared.ignored.is_some()) {
+            tokio::select! {
+                biased;
+                word = prepared.when(|state| state.word) => return Some(Ended { commit_ts: word.0, ignored: Vec::new() }),
+                () = latched.wanted() => {}
+                () = self.store.env().runtime.sleep(WORD_IS_DUE) => {}
+            }
         }
         let (identity, never) = (&prepared.identity, CancelToken::default());
         while !self.is_over() {
@@ -648,44 +678,6 @@ impl Leaseholder {
             self.store.env().runtime.sleep(TRY_AGAIN).await;
         }
         None
-    }
-
-    /// Has other leaseholders conclude a transaction that has committed here, which has nothing left here; then its record goes.
-    pub(super) async fn conclude_elsewhere(
-        self: Arc<Leaseholder>,
-        identity: TxnIdentity,
-        commit_ts: Timestamp,
-        spans: Vec<RecordSpan>,
-    ) {
-        for RecordSpan { start, end } in &spans {
-            while !self.conclude_in(&identity.txn_id, commit_ts, start, end).await {
-                if self.is_over() || self.db.strong_count() == 0 {
-                    // The next leaseholder finds the record.
-                    return;
-                }
-                self.store.env().runtime.sleep(TRY_AGAIN).await;
-            }
-        }
-        self.remove_soon(vec![TxnRecord::remove(&identity)]);
-    }
-
-    /// Whether all that have keys of a span have concluded a transaction there.
-    async fn conclude_in(&self, txn_id: &TxnId, commit_ts: Timestamp, start: &Bytes, end: &Bytes) -> bool {
-        let Some(parts) = parts_of(&self.store.known(), start, end) else { return false };
-        // Keys that it has given away may still be taken for its own here: then it is asked like any other, and refuses.
-        for (captain, start, end) in parts.into_iter().filter(|(_, start, end)| !self.has_span(start, end)) {
-            let Some(db) = self.db.upgrade() else { return false };
-            let crew = db.crew(captain);
-            drop(db);
-            let txn_id = Bytes::copy_from_slice(txn_id);
-            let word = Conclude { txn_id, span: Span { start, end }, commit_ts: commit_ts.0 };
-            let told = crew.link.look(None, Body::Conclude(word), None, &CancelToken::default()).await;
-            if let Err(error) = told {
-                tracing::debug!(%error, "a transaction is concluded later");
-                return false;
-            }
-        }
-        true
     }
 }
 
@@ -739,6 +731,12 @@ async fn decide(
 /// Ends what a transaction has here, as `ended` says; `None`: the anchor is asked, or judges if it is here.
 async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended: Option<Ended>) {
     let held = prepared.take_held().await;
+    if let Held::Latches(latch, taken) = &held
+        && (latch.is_counted() || !taken.is_empty())
+    {
+        // Others are to hear of it, or wait for its locks and not for the latches.
+        latch.set().want();
+    }
     let staging = prepared.state.lock().staging.take();
     // Of what an earlier leaseholder has laid the values are not known here.
     let replace = |has_committed| {
@@ -752,6 +750,7 @@ async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended:
         (ended, Some(record)) => {
             let known = ended.map(|ended| ended.commit_ts != 0);
             let versions = if known == Some(true) { replace(true) } else { None };
+            let versions = versions.zip(prepared.what.latched());
             let outcome = leaseholder.end_staging(&prepared.identity, record, known, versions).await;
             is_replaced = outcome.is_some_and(|(_, is_replaced)| is_replaced);
             let commit_ts = outcome.map(|(commit_ts, _)| commit_ts);
@@ -787,6 +786,11 @@ async fn conclude(leaseholder: Arc<Leaseholder>, prepared: Arc<Prepared>, ended:
     let spans = leaseholder.own_parts(first, &behind(last).into());
     let end = resolution(&prepared.identity.txn_id, &spans, (Timestamp(commit_ts), &ignored));
     let mut known = if is_replaced { None } else { replace(commit_ts != 0) };
+    if let Some(effects) = known.take() {
+        let is_applied = leaseholder.end_soon(effects, latch.set()).await;
+        is_replaced = is_applied == Some(true);
+        known = if is_applied == Some(false) { replace(commit_ts != 0) } else { None };
+    }
     while !is_replaced
         && let Err(error) =
             propose_apart(&leaseholder.store, leaseholder.lease, known.take().unwrap_or_else(|| end.clone()))

@@ -41,7 +41,7 @@ use super::debts::Owed;
 use super::record::TxnRecord;
 
 /// Why effects that were made here are taken apart without an error.
-const OWN: &str = "its own effects are well-formed";
+pub(super) const OWN: &str = "its own effects are well-formed";
 
 /// Bytes of a command beside those of its versions, locks and records, for each of them.
 pub(super) const WRITE_FRAME: usize = 8;
@@ -88,7 +88,7 @@ pub(super) async fn replicate(
 }
 
 /// The ranges here. A leaseholder has all of its crew, unless its lease is over.
-fn ranges_of(store: &Store) -> Result<Arc<Ranges>, ProposeError> {
+pub(super) fn ranges_of(store: &Store) -> Result<Arc<Ranges>, ProposeError> {
     let ranges = store.ranges();
     if ranges.firsts().is_empty() {
         return Err(ProposeError::Unavailable("this node has no replicas any more".into()));

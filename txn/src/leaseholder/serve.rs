@@ -207,7 +207,7 @@ impl Leaseholder {
                 return self.outcome_of(&identity).await.map(Outcome::Ended);
             }
             Body::AskIntents(asked) => return self.answer_for_intents(&asked).await.map(Outcome::AreThere),
-            Body::Conclude(word) => return self.take_conclusion(&word).await.map(|()| DONE),
+            Body::Conclude(told) => return self.take_conclusions(&told.words).await.map(|()| DONE),
             Body::Split(split) => return self.split(&split.key).await.map(|()| DONE),
             Body::SplitApart(split) => {
                 return self.split_apart(&split.key, Boundary::Asked).await.map(|()| DONE);

@@ -3,7 +3,7 @@
 //! Such a record is *staging*, and lists the keys that the transaction writes. **The transaction has committed when that record and an intent
 //! at each of these keys are replicated**, whether or not anybody knows it. Who has seen all of them arrive answers the client: after
 //! one replication, where intents and then a record take two. Behind the answer the anchor's leaseholder makes it *explicit*: the record says
-//! committed, with the marker (R7), and by the same entry its own intents become versions, if one range has them. From there on it is as any commit over crews ([`super::prepared`]).
+//! committed, with the marker (R7), and by the same entry its own intents become versions, if one range has them ([`super::endings`]). From there on it is as any commit over crews ([`super::prepared`]).
 //!
 //! Whatever could make the transaction fail is looked at before the intents of that part are laid, so an intent is its leaseholder's yes. A
 //! leaseholder without writes leaves no such word: where one takes part, the commit waits for it and is decided by the record alone.
@@ -31,11 +31,11 @@ use cairn_kv::Timestamp;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::{self, Strength, TxnId};
-use cairn_raft::{ProposeError, RangeId};
+use cairn_raft::RangeId;
 
 use super::Leaseholder;
 use super::commit::{TxnIdentity, changed_leaseholder, marker};
-use super::ranges::propose_whole;
+use super::latch::LatchSet;
 use super::record::{RecordStatus, TxnRecord};
 use crate::wire::convert::malformed;
 use crate::wire::{AskIntents, Body, Outcome};
@@ -57,13 +57,13 @@ pub fn listed<'k>(keys: impl Iterator<Item = &'k Bytes>) -> Option<Vec<Bytes>> {
 impl Leaseholder {
     /// Ends the staging of a transaction whose anchor is here and latched: its record says committed, or goes. `known`: whether it has
     /// committed, if somebody has seen that. Returns the commit timestamp, or zero; `None`: the tenure is over, and the next one judges.
-    /// With it, whether `versions`, which replace its intents here, have gone with the record.
+    /// With it, whether `versions`, which replace its intents at the keys that are latched here, have gone with the record.
     pub(super) async fn end_staging(
         self: &Arc<Leaseholder>,
         identity: &TxnIdentity,
         record: &TxnRecord,
         known: Option<bool>,
-        versions: Option<Effects>,
+        versions: Option<(Effects, &LatchSet)>,
     ) -> Option<(Timestamp, bool)> {
         let has_committed = match known {
             Some(has_committed) => has_committed,
@@ -76,13 +76,10 @@ impl Leaseholder {
         } else {
             vec![TxnRecord::remove(identity)]
         };
-        if has_committed && let Some(versions) = versions {
+        if has_committed && let Some((versions, latched)) = versions {
             let both = Effects { local: local.clone(), ..versions };
-            match propose_whole(&self.store, self.lease, both).await {
-                Ok(None) => return Some((commit_ts, true)),
-                Err(ProposeError::Ambiguous(_)) => return None,
-                // It is not applied.
-                Ok(Some(_)) | Err(_) => {}
+            if self.end_soon(both, latched).await? {
+                return Some((commit_ts, true));
             }
         }
         self.propose_until_done(Effects { format: EFFECTS_FORMAT, local, ..Effects::default() })

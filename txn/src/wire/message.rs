@@ -212,7 +212,7 @@ pub enum Body {
     AskOutcome(AskOutcome),
     /// What a transaction that has committed elsewhere has here is to take effect.
     #[prost(message, tag = "43")]
-    Conclude(Conclude),
+    Conclude(Conclusions),
     /// Whether a staging transaction has its intents here; if not, it never will have.
     #[prost(message, tag = "61")]
     AskIntents(AskIntents),
@@ -361,6 +361,14 @@ pub struct Decide {
 }
 
 /// See [`Body::Conclude`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Conclusions {
+    /// One for each transaction.
+    #[prost(message, repeated, tag = "1")]
+    pub words: Vec<Conclude>,
+}
+
+/// The word that a transaction has committed.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Conclude {
     /// The transaction.
