@@ -143,7 +143,7 @@ pub struct Faults {
     pub abort_unasked: bool,
     /// The same for committed.
     pub commit_unasked: bool,
-    /// Who has said that a staging transaction lacks an intent lays it all the same.
+    /// Who has said that a staging transaction lacks an intent, or its record, lays it all the same.
     pub late_intents: bool,
 }
 
@@ -189,6 +189,8 @@ pub struct Db {
     pub(crate) covered: Mutex<Covered>,
     pub(crate) sizes: Mutex<Sizes>,
     resumed: AtomicU64,
+    /// So many commits over crews are not tried in one round, as one was refused.
+    pub(crate) untried: AtomicU64,
     pub(crate) turns: Arc<Turns>,
     /// Answers questions of other nodes.
     answers: OnceLock<Answers>,
@@ -259,6 +261,7 @@ impl Db {
             covered: Mutex::default(),
             sizes: Mutex::default(),
             resumed: AtomicU64::new(0),
+            untried: AtomicU64::new(0),
             turns: Arc::default(),
             answers: OnceLock::new(),
             onlooker: OnceLock::new(),

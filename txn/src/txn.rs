@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::mvcc::SeqNum;
+use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_raft::RangeId;
 use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::join_all;
@@ -1116,11 +1116,7 @@ impl Txn {
 
     /// An identity anchored at one of its keys.
     pub(crate) fn new_identity(&self, anchor: Bytes) -> TxnIdentity {
-        let rng = &self.db.store().env().rng;
-        let mut txn_id = [0; 16];
-        txn_id[..8].copy_from_slice(&rng.next_u64().to_be_bytes());
-        txn_id[8..].copy_from_slice(&rng.next_u64().to_be_bytes());
-        TxnIdentity { txn_id, anchor, start_ts: self.start_ts }
+        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts: self.start_ts }
     }
 
     /// Rolls back and releases all locks, unless it has ended already.
@@ -1343,6 +1339,15 @@ impl Txn {
         self.read_ts = upto;
         Ok(())
     }
+}
+
+/// One that no other transaction has.
+pub(crate) fn new_txn_id(db: &Db) -> TxnId {
+    let rng = &db.store().env().rng;
+    let mut txn_id = [0; 16];
+    txn_id[..8].copy_from_slice(&rng.next_u64().to_be_bytes());
+    txn_id[8..].copy_from_slice(&rng.next_u64().to_be_bytes());
+    txn_id
 }
 
 /// The bytes of a write, if they are within the limits.

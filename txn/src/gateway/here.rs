@@ -22,7 +22,7 @@ use crate::leaseholder::commit_intents::CommitIntents;
 use crate::leaseholder::intent_holder::IntentHolder;
 use crate::leaseholder::lock::Wanted;
 use crate::leaseholder::lock_table::Requester;
-use crate::leaseholder::prepared::{Preparation, Prepared, Settlement};
+use crate::leaseholder::prepared::{Manner, Preparation, Prepared, Settlement};
 use crate::leaseholder::read::{Chunk, Row, SeenIntents};
 use crate::leaseholder::record::RecordSpan;
 use crate::leaseholder::slot::{KeyHash, Stamp};
@@ -387,7 +387,7 @@ impl Here {
         asking: &Asking<'_>,
         reads: &ReadSet,
         what: Preparing,
-        waits: bool,
+        manner: Manner,
     ) -> Result<Option<Timestamp>, TxnError> {
         let Preparing::Writes(Writes { identity, read_ts, keys, absent }) = what else {
             let ignored = asking.intents.expect("it has intents").ignored.clone();
@@ -404,7 +404,7 @@ impl Here {
             writes: keys,
             absent,
             reads,
-            waits,
+            manner,
             patience: asking.patience(),
         };
         let Some((prepared, ts)) = self.leaseholder.prepare(request).await? else { return Ok(None) };

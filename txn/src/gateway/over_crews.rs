@@ -4,6 +4,7 @@
 //! A transaction that has to do with one leaseholder only when it commits never comes here.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
@@ -21,8 +22,14 @@ use crate::leaseholder::admit::behind;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
 use crate::leaseholder::propose::{given_up, with_grace};
 use crate::leaseholder::staging::listed;
+use crate::leaseholder::watched::touches;
+use crate::txn::new_txn_id;
 use crate::wire::{Span, Staging};
 use crate::{CancelToken, Txn, TxnError};
+
+/// A commit that is refused in one round has laid intents in vain, which costs several times what the round saves. So where keys are read
+/// all the time while they are written, it is tried seldom: after each refusal so many take two rounds.
+const UNTRIED: u64 = 32;
 
 /// What a transaction commits, by the captains of the crews that have the keys.
 pub(crate) type WritesByCrew = BTreeMap<RangeId, Vec<KeyWrite>>;
@@ -116,7 +123,7 @@ impl Txn {
         self.cross(Crossing { identity, read_ts: self.read_ts, anchor, parts, warning }).await
     }
 
-    async fn cross(&mut self, crossing: Crossing) -> Result<Timestamp, TxnError> {
+    async fn cross(&mut self, mut crossing: Crossing) -> Result<Timestamp, TxnError> {
         let (asking, mut sides) = self.sides();
         for side in &mut sides {
             side.earlier_reads.append(side.reads);
@@ -182,13 +189,21 @@ impl Crossing {
     }
 
     async fn commit(
-        &self,
+        &mut self,
         asking: &Asking<'_>,
         sides: &mut [AnySide<'_>],
         mut staging: Option<Staging>,
     ) -> Result<Timestamp, TxnError> {
         let has_side = |captain: &RangeId| sides.iter().any(|side| side.captain == *captain);
         assert!(self.parts.keys().all(has_side), "nothing that is written is left out");
+        if let Some(staging) = staging.as_ref().filter(|_| self.is_tried(asking)) {
+            if let Some(commit_ts) = self.try_in_one_round(asking, sides, staging).await? {
+                return Ok(commit_ts);
+            }
+            asking.db.untried.store(UNTRIED, Ordering::Relaxed);
+            self.give_up(asking, sides).await;
+            self.take_another_identity(asking);
+        }
         let commit_ts = self.prepare(asking, sides).await?;
         let commit_ts = commit_ts.max(self.warning.give(asking).await?);
         let is_staged = staging.is_some();
@@ -206,7 +221,7 @@ impl Crossing {
         }
         match settled {
             Ok(()) if is_staged => Ok(commit_ts),
-            Err(error) if is_staged => self.verdict(asking, error).await,
+            Err(error) if is_staged => self.verdict(asking, error.to_string()).await?.ok_or(error),
             Ok(()) => {
                 let decides =
                     sides.iter_mut().find(|side| side.captain == self.anchor).expect("it has turned there");
@@ -216,14 +231,65 @@ impl Crossing {
         }
     }
 
-    /// A leaseholder that has answered with `error` may have laid its intents all the same, and so have committed the transaction:
-    /// the anchor finds out.
-    async fn verdict(&self, asking: &Asking<'_>, error: TxnError) -> Result<Timestamp, TxnError> {
+    /// Whether a commit with a staging record is tried in one round. Not what others are warned or told of: that lies above their
+    /// leaseholders' clocks.
+    fn is_tried(&self, asking: &Asking<'_>) -> bool {
+        let followed = asking.db.config.followed.as_ref();
+        let is_followed = self.parts.values().any(|(_, (first, behind))| touches(followed, first, behind));
+        let counts_down = |untried: u64| untried.checked_sub(1);
+        self.warning.is_none()
+            && !is_followed
+            && asking.db.untried.fetch_update(Ordering::Relaxed, Ordering::Relaxed, counts_down).is_err()
+    }
+
+    /// Has all prepare and settle at once, at a timestamp of this node's. `None`: one has refused, and nothing comes of it.
+    async fn try_in_one_round(
+        &self,
+        asking: &Asking<'_>,
+        sides: &mut [AnySide<'_>],
+        staging: &Staging,
+    ) -> Result<Option<Timestamp>, TxnError> {
+        // The clock has passed all that the transaction was told, and so its snapshot.
+        let commit_ts = asking.db.now().await?;
+        self.has_come(asking, Progress::Prepared).await;
+        // Who is on this node begins last, as it keeps the others' requests from going out meanwhile.
+        sides.sort_by_key(|side| !side.participant.is_there());
+        let parts =
+            sides.iter_mut().filter_map(|side| Some((self.parts.get(&side.captain)?.0.clone(), side)));
+        let settled = join_all(parts.map(|(what, side)| {
+            let staging = (side.captain == self.anchor).then(|| staging.clone());
+            let settling = Settling { read_ts: self.read_ts, commit_ts, lays: true, staging };
+            side.participant.try_to_settle(asking, side.locks, side.earlier_reads, what, settling)
+        }));
+        match settled.await.into_iter().collect::<Result<Vec<bool>, TxnError>>() {
+            Ok(settled) if !settled.contains(&false) => {
+                self.has_come(asking, Progress::Settled).await;
+                Ok(Some(commit_ts))
+            }
+            // It may have been taken under an earlier lease.
+            Ok(_) => self.verdict(asking, "a leaseholder has refused its timestamp".into()).await,
+            Err(error) => self.verdict(asking, error.to_string()).await?.map(Some).ok_or(error),
+        }
+    }
+
+    /// What is left of the last attempt has nothing to do with the next.
+    fn take_another_identity(&mut self, asking: &Asking<'_>) {
+        self.identity.txn_id = new_txn_id(asking.db);
+        for (what, _) in self.parts.values_mut() {
+            if let Preparing::Writes(writes) = what {
+                writes.identity = self.identity.clone();
+            }
+        }
+    }
+
+    /// A leaseholder that has not settled, for some `reason`, may have laid its intents all the same, and so have committed the transaction:
+    /// the anchor finds out. `None`: it has not, and never will.
+    async fn verdict(&self, asking: &Asking<'_>, reason: String) -> Result<Option<Timestamp>, TxnError> {
         let never = CancelToken::default();
-        let found = asking.db.find_commit(&self.identity, None, error.to_string(), &never);
+        let found = asking.db.find_commit(&self.identity, None, reason, &never);
         match with_grace(asking.db.store(), &asking.options.cancel, found).await.ok_or_else(given_up)? {
-            Err(TxnError::Retry { .. }) => Err(error),
-            outcome => outcome,
+            Err(TxnError::Retry { .. }) => Ok(None),
+            outcome => outcome.map(Some),
         }
     }
 

@@ -22,6 +22,7 @@ use crate::db::Target;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
 use crate::leaseholder::live::LiveTxns;
 use crate::leaseholder::lock::{Patience, Wanted};
+use crate::leaseholder::prepared::Manner;
 use crate::leaseholder::read::Row;
 use crate::leaseholder::slot::{KeyHash, Stamp};
 use crate::leaseholder::watched::Watch;
@@ -507,8 +508,32 @@ impl Participant {
         waits: bool,
     ) -> Result<Option<Timestamp>, TxnError> {
         match self {
-            Participant::Here(here) => here.prepare(asking, reads, what, waits).await,
-            Participant::There(there) => there.prepare(asking, locks, reads, what, waits).await,
+            Participant::Here(here) => {
+                here.prepare(asking, reads, what, if waits { Manner::Waiting } else { Manner::AtOnce }).await
+            }
+            Participant::There(there) => there.prepare(asking, locks, reads, what, waits, None).await,
+        }
+    }
+
+    /// Prepares writes at the timestamp on which they are settled then; false: they cannot be, and nothing was laid.
+    pub(crate) async fn try_to_settle(
+        &mut self,
+        asking: &Asking<'_>,
+        locks: &mut HeldLocks,
+        reads: &mut ReadSet,
+        what: Preparing,
+        settling: Settling,
+    ) -> Result<bool, TxnError> {
+        match self {
+            Participant::Here(here) => {
+                if here.prepare(asking, reads, what, Manner::At(settling.commit_ts)).await?.is_none() {
+                    return Ok(false);
+                }
+                here.settle(asking, locks, reads, settling).await.map(|()| true)
+            }
+            Participant::There(there) => {
+                Ok(there.prepare(asking, locks, reads, what, false, Some(settling)).await?.is_some())
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use crate::Db;
 /// A step that a commit over crews has taken, as its gateway knows ([`crate::leaseholder::prepared`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Progress {
-    /// Its writes are latched everywhere.
+    /// Its timestamp is chosen. Its writes are latched everywhere, unless it is tried in one round.
     Prepared,
     /// All have settled on its timestamp, and its intents are laid. With a staging record it has committed by that.
     Settled,

@@ -721,17 +721,21 @@ impl There {
         reads: &ReadSet,
         what: Preparing,
         waits: bool,
+        settling: Option<Settling>,
     ) -> Result<Option<Timestamp>, TxnError> {
         let reads = self.stage_reads(asking, locks, reads).await?;
+        // Where settling fails, it has been prepared all the same.
+        self.has_prepared |= settling.is_some();
+        let settle = settling.map(|settling| Box::new(settle_of(asking, settling, Reads::default())));
         let prepare = match what {
             Preparing::Writes(writes) => {
                 let commit = commit_of(asking, &writes, reads);
-                Prepare { commit, waits, are_laid: false, ignored: Vec::new() }
+                Prepare { commit, waits, are_laid: false, ignored: Vec::new(), settle }
             }
             Preparing::Intents => {
                 let Intents { identity, ignored, .. } = asking.intents.expect("it has intents");
                 let commit = Commit { identity: identity.into(), reads, ..Commit::default() };
-                Prepare { commit, waits, are_laid: true, ignored: flatten(ignored) }
+                Prepare { commit, waits, are_laid: true, ignored: flatten(ignored), settle }
             }
         };
         let reply = self.step(asking, locks, Body::Prepare(prepare)).await?;
@@ -752,17 +756,9 @@ impl There {
         reads: &ReadSet,
         settling: Settling,
     ) -> Result<(), TxnError> {
-        let Settling { read_ts, commit_ts, lays, staging } = settling;
         let reads =
             if self.has_prepared { Reads::default() } else { self.stage_reads(asking, locks, reads).await? };
-        let settle = Settle {
-            level: Level::from(asking.options.isolation).into(),
-            read_ts: read_ts.0,
-            commit_ts: commit_ts.0,
-            reads,
-            lays,
-            staging,
-        };
+        let settle = settle_of(asking, settling, reads);
         self.step(asking, locks, Body::Settle(settle)).await.map(|_| ())
     }
 
@@ -822,6 +818,13 @@ fn commit_of(asking: &Asking<'_>, writes: &Writes, reads: Reads) -> Commit {
         reads,
         lease: 0,
     }
+}
+
+/// A settlement as it is sent.
+fn settle_of(asking: &Asking<'_>, settling: Settling, reads: Reads) -> Settle {
+    let Settling { read_ts, commit_ts, lays, staging } = settling;
+    let level = Level::from(asking.options.isolation).into();
+    Settle { level, read_ts: read_ts.0, commit_ts: commit_ts.0, reads, lays, staging }
 }
 
 /// A step that does nothing by itself.

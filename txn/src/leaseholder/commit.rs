@@ -167,25 +167,11 @@ impl Leaseholder {
         choice: Choice<'_>,
         cancel: &CancelToken,
     ) -> Result<Timestamp, TxnError> {
-        let Choice { node, isolation, read_ts, absent, reads } = choice;
-        let (first, last) = (&writes[0].key, &writes.last().expect("a commit writes").key);
-        let is_watched = latch.watch(self.watched.begin(node, first, last));
-        let is_followed = latch.follow(self.followed.begin(first, last));
-        let serializable = isolation == Isolation::Serializable;
-        self.validate_writes(writes, isolation, read_ts, None)?;
-        if absent
-            && !self.faults.blind_bulk
-            && let Some(existing) = self.see_committed(writes)?.iter().position(|exists| *exists)
-        {
-            self.confirm_newest(cancel).await?;
-            return Err(TxnError::Exists { key: writes[existing].key.clone() });
-        }
-        if serializable {
-            self.validate_written_reads(writes, reads, read_ts)?;
-        }
+        self.validate(latch, writes, &choice, cancel).await?;
+        let Choice { isolation, read_ts, reads, .. } = choice;
         let mut superseded = None;
         // What foreign keys rest on may be newer than the snapshot.
-        if serializable && !is_watched && !is_followed && reads.has_no_references() {
+        if isolation == Isolation::Serializable && !latch.is_counted() && reads.has_no_references() {
             if !reads.is_empty() {
                 self.see_blind_writes(writes)?;
             }
@@ -194,6 +180,32 @@ impl Leaseholder {
             superseded = versions.reduce(|a, b| Some(a?.max(b?))).expect("a commit writes");
         }
         self.choose_timestamp(latch, read_ts, superseded).await
+    }
+
+    /// Step 2.
+    pub(super) async fn validate(
+        &self,
+        latch: &mut LatchGuard,
+        writes: &mut [KeyWrite],
+        choice: &Choice<'_>,
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        let Choice { node, isolation, read_ts, absent, reads } = *choice;
+        let (first, last) = (&writes[0].key, &writes.last().expect("a commit writes").key);
+        latch.watch(self.watched.begin(node, first, last));
+        latch.follow(self.followed.begin(first, last));
+        self.validate_writes(writes, isolation, read_ts, None)?;
+        if absent
+            && !self.faults.blind_bulk
+            && let Some(existing) = self.see_committed(writes)?.iter().position(|exists| *exists)
+        {
+            self.confirm_newest(cancel).await?;
+            return Err(TxnError::Exists { key: writes[existing].key.clone() });
+        }
+        if isolation == Isolation::Serializable {
+            self.validate_written_reads(writes, reads, read_ts)?;
+        }
+        Ok(())
     }
 
     /// Step 4, and the same for what was seen under locks and what foreign keys rest on. `moves`: what was read then has to be
@@ -392,7 +404,7 @@ impl Leaseholder {
     }
 
     /// Finds out which versions are superseded by writes of latched keys that were not read.
-    fn see_blind_writes(&self, writes: &mut [KeyWrite]) -> Result<(), TxnError> {
+    pub(super) fn see_blind_writes(&self, writes: &mut [KeyWrite]) -> Result<(), TxnError> {
         let mut value = Vec::new();
         for write in writes.iter_mut().filter(|write| write.seen.is_none()) {
             let stamp = self.slots.stamp(write.hash);

@@ -384,16 +384,14 @@ pub struct LatchGuard {
 }
 
 impl LatchGuard {
-    /// Keeps `in_flight` for as long as the latches; whether there is something to keep.
-    pub fn watch(&mut self, in_flight: Option<InFlight>) -> bool {
+    /// Keeps `in_flight` for as long as the latches.
+    pub fn watch(&mut self, in_flight: Option<InFlight>) {
         self.watched = in_flight;
-        self.is_watched()
     }
 
     /// Keeps `counting` likewise.
-    pub fn follow(&mut self, counting: Option<Counting>) -> bool {
+    pub fn follow(&mut self, counting: Option<Counting>) {
         self.followed = counting;
-        self.followed.is_some()
     }
 
     /// Whether what is written is watched.

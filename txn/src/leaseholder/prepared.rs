@@ -13,7 +13,8 @@
 //! 4. **Conclude.** The intents become versions, and their latches go. When that is so everywhere the record goes ([`super::endings`]).
 //!
 //! Where one leaseholder alone has writes, there are no intents, and no record: it is its commit as ever. Where all have some, and the keys are
-//! few, the anchor's leaseholder lays intents, too, with a staging record, and the client has its answer after the second step ([`super::staging`]).
+//! few, the anchor's leaseholder lays intents, too, with a staging record, and the client has its answer after the second step, which
+//! mostly goes with the first ([`super::staging`]).
 //!
 //! # Why readers see all of it or nothing
 //!
@@ -37,7 +38,7 @@
 //! **Only the record ends the transaction (R17)**, and only the leaseholder under whose lease the anchor was prepared can write it: that takes
 //! what is latched there, in memory. So whoever asks the anchor's present leaseholder how the transaction has ended finds it prepared, and waits; or finds
 //! the record; or neither, and then there will never be one. For the record stays until every intent is known to be gone, and none is laid
-//! before the anchor is prepared. No marks are needed (R15, R25).
+//! before the anchor is prepared. No marks are needed (R15, R25), but where the first two steps are one.
 //!
 //! - **The coordinator**, or its word: a leaseholder that it has left, or that has not heard of its store for half a second, ends what was prepared. Without intents nothing is left to do. With them it asks
 //!   the anchor. The anchor's own part, if it was not to be decided yet, never is: others learn then that the transaction has failed.
@@ -226,10 +227,21 @@ pub struct Preparation<'a> {
     pub absent: bool,
     /// What it read here.
     pub reads: &'a ReadSet,
-    /// It has no latches elsewhere, so it may wait for others.
-    pub waits: bool,
-    /// How long.
+    /// What it does about others.
+    pub manner: Manner,
+    /// How long it may wait.
     pub patience: Patience<'a>,
+}
+
+/// How writes are prepared.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Manner {
+    /// Others are waited for: the transaction has no latches elsewhere.
+    Waiting,
+    /// Unless others are in the way.
+    AtOnce,
+    /// The same, and only if they can be committed at just this timestamp ([`super::staging`]).
+    At(Timestamp),
 }
 
 /// What is to be true of a transaction where it commits, if it does.
@@ -335,27 +347,45 @@ impl Prepared {
 }
 
 impl Leaseholder {
-    /// Prepares writes; returns them with the lowest timestamp at which they can be committed. `None`: others are in the way, and it
-    /// must not wait.
+    /// Prepares writes; returns them with the lowest timestamp at which they can be committed. `None`: that cannot be done in this
+    /// manner.
     pub async fn prepare(
         self: &Arc<Leaseholder>,
         request: Preparation<'_>,
     ) -> Result<Option<(Arc<Prepared>, Timestamp)>, TxnError> {
         let Preparation { who, node, identity, isolation, read_ts, mut writes, absent, .. } = request;
-        let Preparation { reads, waits, patience, .. } = request;
+        let Preparation { reads, manner, patience, .. } = request;
         self.lease()?;
-        let (mut latch, taken) = if waits {
+        if let Manner::At(ts) = manner {
+            self.pass(ts).await?;
+        }
+        let (mut latch, taken) = if manner == Manner::Waiting {
             self.latch_for_write(who, None, &mut writes, patience).await?
         } else {
             let Some(latch) = self.latch_at_once(who, &writes)? else { return Ok(None) };
             (latch, Vec::new())
         };
         let choice = Choice { node, isolation, read_ts, absent, reads };
-        let ts = self.validate_and_choose(&mut latch, &mut writes, choice, patience.cancel).await?;
+        let ts = if let Manner::At(ts) = manner {
+            self.validate(&mut latch, &mut writes, &choice, patience.cancel).await?;
+            self.see_blind_writes(&mut writes)?;
+            let is_above = writes.iter().all(|write| write.seen.as_ref().is_some_and(|seen| seen.ts < ts));
+            let mut only = is_above.then_some(ts);
+            let Some(ts) = latch.choose(|| only.take()) else { return Ok(None) };
+            ts
+        } else {
+            self.validate_and_choose(&mut latch, &mut writes, choice, patience.cancel).await?
+        };
         let what = What::Latched(Arc::clone(latch.set()), writes);
         let held = Held::Latches(latch, taken);
         let prepared = Prepared::new((identity, who.session, node), (what, held), Some(Vec::new()));
         self.keep(&prepared);
+        // Only now that it is held and can be found: who has met neither has left his read before.
+        let was_read = |write: &KeyWrite| self.cache.max_read(&write.key, write.hash, ts) >= ts;
+        if manner == Manner::At(ts) && prepared.what.writes().iter().any(was_read) {
+            self.leave_prepared(&prepared, Timestamp::ZERO);
+            return Ok(None);
+        }
         Ok(Some((prepared, ts)))
     }
 

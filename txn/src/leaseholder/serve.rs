@@ -15,7 +15,7 @@ use super::commit_intents::CommitIntents;
 use super::intent_holder::{IntentHolder, Until};
 use super::lock::{Patience, Wanted};
 use super::lock_table::Requester;
-use super::prepared::{Preparation, Settlement};
+use super::prepared::{Manner, Preparation, Settlement};
 use super::propose::no_timestamp;
 use super::read::SeenIntents;
 use super::record::RecordSpan;
@@ -195,12 +195,14 @@ impl Leaseholder {
             }
             Body::FindCommit(find) => {
                 // Who asks does not go on with it.
+                self.bar_tries(&find.identity.anchor);
                 self.stop_laying(&TxnIdentity::try_from(&find.identity)?.txn_id).await?;
                 let found = self.find_commit(&find.identity).await?;
                 return self.confirm_newest(&never).await.map(|()| found);
             }
             Body::AskOutcome(asked) => {
                 let identity = TxnIdentity::try_from(&asked.identity)?;
+                self.bar_tries(&identity.anchor);
                 if asked.is_urgent {
                     self.stop_laying(&identity.txn_id).await?;
                 }
@@ -728,7 +730,7 @@ impl Leaseholder {
         step: StepUnderWay<'_>,
         prepare: wire::Prepare,
     ) -> Result<Outcome, TxnError> {
-        let wire::Prepare { commit, waits, are_laid, ignored } = prepare;
+        let wire::Prepare { commit, waits, are_laid, ignored, settle } = prepare;
         let Kept { locks, reads, prepared, .. } = step.kept;
         self.add_reads(reads, &commit.reads);
         if are_laid {
@@ -746,7 +748,11 @@ impl Leaseholder {
             writes: key_writes(commit.writes, locks, false)?,
             absent: commit.absent,
             reads: &*reads,
-            waits,
+            manner: match &settle {
+                Some(settle) => Manner::At(Timestamp(settle.commit_ts)),
+                None if waits => Manner::Waiting,
+                None => Manner::AtOnce,
+            },
             patience: step.patience,
         };
         let outcome = self.prepare(request).await;
@@ -756,6 +762,9 @@ impl Leaseholder {
         }
         let Some((made, ts)) = outcome? else { return Ok(Outcome::Prepared(0)) };
         *prepared = Some(made);
+        if let Some(settle) = settle {
+            self.take_settlement(step, *settle).await?;
+        }
         Ok(Outcome::Prepared(ts.0))
     }
 

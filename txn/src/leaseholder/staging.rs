@@ -16,9 +16,20 @@
 //! - **What is there stays.** A leaseholder that has laid intents ends them only on the anchor's word, and that is given behind the verdict.
 //! - **What is missing never comes.** Who is asked first ends what is prepared of the transaction, waits for what is on its way to the log, and
 //!   confirms its lease after the look. Intents are laid only of what is prepared, and all was prepared before the record was sent, so
-//!   nothing is prepared anew. Commands of earlier leases do not apply any more (R7).
+//!   nothing is prepared anew (but see below). Commands of earlier leases do not apply any more (R7).
 //!
 //! The same holds for the record itself: where the anchor's leaseholder has neither it nor anything prepared, it never comes.
+//!
+//! # In one round
+//!
+//! Leaseholders are asked for timestamps only so that the commit lies above all reads and versions of its keys, and mostly the gateway's clock
+//! does. So it *tries* that: each leaseholder prepares at just this timestamp and settles in one step, or refuses and lays nothing. After a refusal
+//! the transaction is judged, as after any failure; then it begins its commit anew, under another identity and in two rounds.
+//!
+//! Now something may be prepared after it was asked for, at the anchor too. So **who is asked for a key first records it as read**, at a timestamp of its
+//! clock, which has passed the asker's, and so the commit's: the gateway has drawn that, and who has laid or found intents has passed it. A try looks for reads once it
+//! can be found. So either it is found and ended, or it refuses; and a later lease, which begins above what was confirmed, refuses it too. This mark is needed
+//! for no longer than any read is remembered, and is never removed (R15).
 //!
 //! The keys stay latched all the while, so readers know nothing of all this.
 
@@ -37,6 +48,7 @@ use super::Leaseholder;
 use super::commit::{TxnIdentity, changed_leaseholder, marker};
 use super::latch::LatchSet;
 use super::record::{RecordStatus, TxnRecord};
+use super::slot::KeyHash;
 use crate::wire::convert::malformed;
 use crate::wire::{AskIntents, Body, Outcome};
 use crate::{CancelToken, TxnError};
@@ -137,12 +149,20 @@ impl Leaseholder {
         asked: &AskIntents,
     ) -> Result<bool, TxnError> {
         let txn_id = TxnId::try_from(&asked.txn_id[..]).map_err(|_| malformed())?;
+        asked.keys.iter().for_each(|key| self.bar_tries(key));
         if !self.faults.late_intents {
             self.stop_laying(&txn_id).await?;
         }
         let are_there = self.has_intents(&txn_id, &asked.keys)?;
         self.confirm_newest(&CancelToken::default()).await?;
         Ok(are_there)
+    }
+
+    /// No commit in one round that the asker knows of writes a key, unless it is prepared here by now.
+    pub(super) fn bar_tries(&self, key: &[u8]) {
+        if !self.faults.late_intents {
+            self.slots.read(KeyHash::of(key), self.store.hlc().last());
+        }
     }
 
     fn has_intents(&self, txn_id: &TxnId, keys: &[Bytes]) -> Result<bool, TxnError> {

@@ -195,7 +195,7 @@ pub enum Body {
     /// Ranges are to go to another crew.
     #[prost(message, tag = "55")]
     Regroup(Regroup),
-    /// A step: a commit over several crews is prepared.
+    /// A step: a commit over several crews is prepared, and perhaps settled.
     #[prost(message, tag = "38")]
     Prepare(Prepare),
     /// A step: the same is settled.
@@ -210,7 +210,7 @@ pub enum Body {
     /// How a transaction has ended whose anchor is here.
     #[prost(message, tag = "42")]
     AskOutcome(AskOutcome),
-    /// What a transaction that has committed elsewhere has here is to take effect.
+    /// What transactions that have committed elsewhere have here is to take effect.
     #[prost(message, tag = "43")]
     Conclude(Conclusions),
     /// Whether a staging transaction has its intents here; if not, it never will have.
@@ -280,6 +280,9 @@ pub struct Prepare {
     /// Rolled-back sequence numbers of these, as pairs first, last.
     #[prost(uint32, repeated, tag = "4")]
     pub ignored: Vec<u32>,
+    /// It is prepared at the timestamp of this or not at all, and then settled ([`crate::leaseholder::staging`]).
+    #[prost(message, optional, boxed, tag = "5")]
+    pub settle: Option<Box<Settle>>,
 }
 
 /// See [`Body::AskOutcome`].

@@ -186,9 +186,9 @@ fn round_trips(parallel_commit: bool, is_apart: bool) -> u64 {
 }
 
 #[test]
-fn a_parallel_commit_saves_a_round_trip() {
-    // The other leaseholders prepare and are told to settle; intents and record are replicated.
-    assert_eq!((round_trips(false, true), round_trips(true, true)), (4, 3));
+fn a_parallel_commit_saves_two_round_trips() {
+    // The other leaseholders prepare and settle, and intents and record are replicated: one after the other, or both together.
+    assert_eq!((round_trips(false, true), round_trips(true, true)), (4, 2));
 }
 
 #[test]
@@ -196,18 +196,18 @@ fn a_commit_over_ranges_of_one_crew_takes_one_round_trip() {
     assert_eq!(round_trips(true, false), 1);
 }
 
-/// The gateway's words are slow to reach one leaseholder, and some time into a commit the anchor gets another one. Whether what the
+/// The gateway's words are slow to reach the leaseholder of one key, which gets the other one, too, some time into a commit. Whether what the
 /// client is told is what has become of the keys.
-fn is_told_the_truth(moves_after_ms: u64, faults: Faults) -> bool {
+fn is_told_the_truth([slow, moved]: [&[u8]; 2], moves_after_ms: u64, faults: Faults) -> bool {
     let cluster = Cluster::new(moves_after_ms, DbConfig { faults, ..DbConfig::default() });
     cluster.run(async {
         lead_apart(&cluster).await;
-        let (gateway, far) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
+        let (gateway, far) = (cluster.server_of(b"a", 0).await, cluster.server_of(slow, 0).await);
         cluster.network.set_link(id(gateway), id(far), delayed(200));
         let db = cluster.db(gateway).expect("it runs");
         let moves = async {
             cluster.sleep_ms(moves_after_ms).await;
-            cluster.cede_key(b"m", far).await;
+            cluster.cede_key(moved, far).await;
         };
         let (outcome, ()) = futures_util::join!(cluster.on(gateway, put_blindly(db, &KEYS[1..])), moves);
         let outcome = outcome.expect("it runs");
@@ -220,15 +220,50 @@ fn is_told_the_truth(moves_after_ms: u64, faults: Faults) -> bool {
 
 #[test]
 fn a_staging_transaction_is_judged_as_its_client_was_told() {
-    let mut times = (0..500).step_by(25);
-    assert_eq!(times.clone().find(|ms| !is_told_the_truth(*ms, Faults::default())), None);
-    let faults = Faults { late_intents: true, ..Faults::default() };
-    assert!(
-        times.clone().any(|ms| !is_told_the_truth(ms, faults)),
-        "intents that come late were not noticed"
-    );
+    let is_lied_to = |keys, faults| (0..500).step_by(25).find(|ms| !is_told_the_truth(keys, *ms, faults));
+    let (late_intent, late_record): ([&[u8]; 2], [&[u8]; 2]) = ([b"t", b"m"], [b"m", b"t"]);
+    for keys in [late_intent, late_record] {
+        assert_eq!(is_lied_to(keys, Faults::default()), None, "{keys:?}");
+        let faults = Faults { late_intents: true, ..Faults::default() };
+        assert!(is_lied_to(keys, faults).is_some(), "{keys:?}: what comes late was not noticed");
+    }
     let faults = Faults { commit_unasked: true, ..Faults::default() };
-    assert!(times.any(|ms| !is_told_the_truth(ms, faults)), "a verdict without a look was not noticed");
+    assert!(is_lied_to(late_intent, faults).is_some(), "a verdict without a look was not noticed");
+}
+
+#[test]
+fn a_commit_lies_above_what_came_between_its_timestamp_and_its_try() {
+    for (seed, (key, writes)) in (0..).zip(KEYS.into_iter().flat_map(|key| [(key, false), (key, true)])) {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            lead_apart(&cluster).await;
+            let db = cluster.db(seed as usize % NODES).expect("it runs");
+            let (other, between) = (cluster.db(1).expect("it runs"), Arc::new(AtomicU64::new(0)));
+            let (other, told) = (Arc::downgrade(&other), Arc::clone(&between));
+            db.on_progress(Box::new(move |_, _| {
+                let (other, told) = (other.upgrade().expect("it runs"), Arc::clone(&told));
+                Box::pin(async move {
+                    if told.load(Ordering::SeqCst) == 0 {
+                        other.store().env().runtime.sleep(Duration::from_millis(5)).await;
+                        let mut txn = other.begin(TxnOptions::default());
+                        if writes {
+                            txn.put(bytes(key), bytes("old")).await.expect("put");
+                        } else {
+                            assert_eq!(txn.get(key.as_bytes()).await.expect("readable"), None);
+                        }
+                        told.store(txn.commit().await.expect("commit").0, Ordering::SeqCst);
+                    }
+                })
+            }));
+            let mut txn = db.begin(TxnOptions::default());
+            for key in KEYS {
+                txn.put(bytes(key), bytes("new")).await.expect("put");
+            }
+            let committed = txn.commit().await.expect("it takes two rounds then");
+            assert!(committed.0 > between.load(Ordering::SeqCst), "{key}, {writes}");
+            assert_eq!(get_all_again(&db).await, vec![Some(bytes("new")); KEYS.len()]);
+        });
+    }
 }
 
 /// Whether somebody misses what was acknowledged before he began, by a leaseholder whose clock is ahead of where he reads first.
