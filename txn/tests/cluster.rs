@@ -9,6 +9,8 @@ mod catalog;
 mod client;
 #[path = "support/cluster.rs"]
 mod cluster;
+#[path = "cluster/costs.rs"]
+mod costs;
 #[path = "cluster/crews.rs"]
 mod crews;
 #[path = "support/history.rs"]

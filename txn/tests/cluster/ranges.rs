@@ -72,7 +72,7 @@ fn who_wants_a_key_that_is_owed_has_it_paid_at_once() {
 }
 
 #[test]
-fn a_commit_over_two_crews_takes_two_entries_of_each() {
+fn a_commit_over_two_crews_takes_a_third_entry_where_the_next_one_wants_its_key() {
     let cluster = Cluster::new(3, DbConfig::default());
     cluster.run(async {
         let node = cluster.up().await;
@@ -87,9 +87,9 @@ fn a_commit_over_two_crews_takes_two_entries_of_each() {
         };
         cluster.on(node, commits).await.expect("it runs");
         cluster.sleep_ms(100).await;
-        // Records go together.
+        // All else goes together.
         let entries = db.store().stats().commits - before;
         println!("{entries} entries");
-        assert!(entries <= 450, "{entries}");
+        assert!(entries <= 325, "{entries}");
     });
 }

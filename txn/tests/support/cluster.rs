@@ -229,6 +229,11 @@ impl Cluster {
         counts[counts.len() / 2]
     }
 
+    /// Frames of requests and answers that one node has sent to another since [`Cluster::requests`] has last counted its own.
+    pub fn frames(&self, from: usize, to: usize) -> u64 {
+        self.sent[from].lock()[to]
+    }
+
     pub async fn sleep_ms(&self, ms: u64) {
         self.outside.executor.runtime().sleep(Duration::from_millis(ms)).await;
     }
