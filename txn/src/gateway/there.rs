@@ -758,6 +758,8 @@ impl There {
     ) -> Result<(), TxnError> {
         let reads =
             if self.has_prepared { Reads::default() } else { self.stage_reads(asking, locks, reads).await? };
+        // Also who has only locks is told if the transaction goes on.
+        self.has_prepared = true;
         let settle = settle_of(asking, settling, reads);
         self.step(asking, locks, Body::Settle(settle)).await.map(|_| ())
     }

@@ -118,6 +118,8 @@ struct Inner {
     waiting: Waiters,
     /// Locks that transactions hold without having asked here: their intents, met by others.
     adopted: BTreeMap<Owner, Vec<HashedKey>>,
+    /// Transactions that wait for no lock any more, whatever their sessions do ([`LockTable::set_settled`]).
+    settled: BTreeSet<Owner>,
     /// Keys that somebody has locked against all others, or waits to, and where their number is shown.
     closed: (BTreeSet<Bytes>, Arc<AtomicUsize>),
     /// The first key that stands for an object.
@@ -303,10 +305,22 @@ impl LockTable {
         for (key, hash) in keys {
             inner.keep(owner, key, hash, Strengths::NONE);
         }
+        inner.settled.remove(&owner);
         if !inner.adopted.is_empty() {
             for (key, hash) in inner.adopted.remove(&owner).unwrap_or_default() {
                 inner.keep(owner, &key, hash, Strengths::NONE);
             }
+        }
+    }
+
+    /// Says whether a transaction of another node has settled its commit over crews. Its locks go behind the answer, when its session may
+    /// wait with the next one already, even for these: so until then they are no session's, and part of no circle.
+    pub fn set_settled(&self, owner: Owner, is_settled: bool) {
+        let settled = &mut self.inner.lock().settled;
+        if is_settled {
+            settled.insert(owner);
+        } else {
+            settled.remove(&owner);
         }
     }
 
@@ -329,7 +343,10 @@ impl LockTable {
                 list.push(LockEntry { key: entry.key.0.clone(), who, strength, granted });
             };
             for hold in &entry.holders {
-                hold.strengths.each().for_each(|strength| add(hold.who, strength, true));
+                let session = if inner.settled.contains(&hold.who.owner) { 0 } else { hold.who.session };
+                hold.strengths
+                    .each()
+                    .for_each(|strength| add(Requester { session, ..hold.who }, strength, true));
             }
             entry.queue.iter().for_each(|request| add(request.who, request.strength, false));
         }

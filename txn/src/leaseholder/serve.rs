@@ -435,6 +435,9 @@ impl Leaseholder {
         if !matches!(body, Body::Settle(_) | Body::Decide(_) | Body::End(_)) {
             // The transaction goes on otherwise.
             self.give_up_prepared(&mut kept);
+            if std::mem::take(&mut kept.is_settled) {
+                self.locks.set_settled(session.who.owner, false);
+            }
         }
         let is_commit = matches!(body, Body::Commit(_));
         let patience = Patience { cancel: &cancel, timeout: txn.lock_timeout.map(Duration::from_micros) };
@@ -774,10 +777,12 @@ impl Leaseholder {
         settle: wire::Settle,
     ) -> Result<Outcome, TxnError> {
         let isolation = settle.level().into();
-        let Kept { locks, reads, prepared, .. } = step.kept;
+        let Kept { locks, reads, prepared, is_settled, .. } = step.kept;
         if settle.lays && prepared.is_none() {
             return Err(changed_leaseholder());
         }
+        *is_settled = true;
+        self.locks.set_settled(step.session.who.owner, true);
         self.add_reads(reads, &settle.reads);
         let request = Settlement {
             isolation,

@@ -294,6 +294,8 @@ pub struct Kept {
     pub is_resumed: bool,
     /// A commit over several crews that is under way.
     pub prepared: Option<Arc<Prepared>>,
+    /// It was asked to settle, as the lock table knows.
+    pub is_settled: bool,
 }
 
 struct Turn {

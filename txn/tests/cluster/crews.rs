@@ -473,3 +473,29 @@ fn keys_can_be_read_within_a_second_of_their_coordinators_death() {
         });
     }
 }
+
+#[test]
+fn a_session_is_in_no_circle_with_its_last_commit_whose_end_is_on_its_way() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, far) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
+        // Requests overtake one another, and some are late enough for a look at all lock tables.
+        let uneven = Link { delay_nanos: (30_000, 3_000_000), lost_per_mille: 100, ..Link::default() };
+        cluster.network.set_link(id(gateway), id(far), uneven);
+        let db = cluster.db(gateway).expect("it runs");
+        let client = async |session: u64| {
+            for turn in 0..40 {
+                let mut txn = db.begin(TxnOptions { session, ..TxnOptions::default() });
+                for key in ["m", "t"] {
+                    let locked = txn.get_for_update(key.as_bytes()).await;
+                    locked.unwrap_or_else(|error| panic!("session {session}, turn {turn}: {error:?}"));
+                    txn.put(bytes(key), bytes("new")).await.expect("put");
+                }
+                txn.commit().await.expect("all lock in one order");
+            }
+        };
+        client(1).await;
+        futures_util::join!(client(1), client(2));
+    });
+}

@@ -21,11 +21,14 @@ pub struct Circle {
 type Reached = (Owner, usize, bool);
 
 impl Inner {
-    /// Whether a holder lets go of nothing while another transaction waits. One with intents may have ended: its session goes
-    /// on, and waits until they are resolved.
+    /// Whether a holder lets go of nothing while another transaction waits.
     fn are_one(&self, holder: &Requester, waiter: &Requester) -> bool {
-        holder.owner == waiter.owner
-            || !self.adopted.contains_key(&holder.owner) && holder.is_one_with(waiter)
+        holder.owner == waiter.owner || !self.may_have_ended(holder.owner) && holder.is_one_with(waiter)
+    }
+
+    /// Whether a holder's session may go on without it: and wait until its intents are resolved, or the word of its end has come.
+    fn may_have_ended(&self, owner: Owner) -> bool {
+        self.adopted.contains_key(&owner) || self.settled.contains(&owner)
     }
 
     /// Where `owner` waits, and its place in the queue there.
@@ -68,7 +71,7 @@ impl Inner {
             }
             for hold in others().filter(|hold| hold.strengths.exclude_any(wanted)) {
                 if let Some(other) = self.waiting.of(&hold.who)
-                    && (other == hold.who.owner || !self.adopted.contains_key(&hold.who.owner))
+                    && (other == hold.who.owner || !self.may_have_ended(hold.who.owner))
                     && known.insert(other)
                 {
                     reached.push((other, next - 1, hold.strengths.exclude(strength)));
