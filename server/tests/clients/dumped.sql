@@ -55,3 +55,10 @@ REFRESH MATERIALIZED VIEW totals;
 CREATE TABLE tally AS SELECT 1 AS n;
 CREATE FUNCTION doubled(n int) RETURNS int RETURN 2 * n;
 CREATE FUNCTION tallied() RETURNS bigint BEGIN ATOMIC SELECT count(*) FROM tally; END;
+
+-- A range of users, and rows of a domain that calls a function.
+CREATE TYPE float_span AS RANGE (subtype = float8);
+CREATE FUNCTION is_even(n int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN n % 2 = 0; END';
+CREATE DOMAIN even AS int CHECK (is_even(VALUE));
+CREATE TABLE measured (within float_span, size even);
+INSERT INTO measured VALUES ('[0.5,1)', 2);

@@ -23,7 +23,7 @@ pub enum TypeDefinition {
         /// The type of the values.
         of: TypeName,
         /// The name of the type of several ranges; `None`: it is made of the range's.
-        multirange: Option<Ident>,
+        multirange: Option<ObjectName>,
     },
 }
 

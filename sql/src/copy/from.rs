@@ -44,6 +44,8 @@ pub struct CopyIn {
     has_begun: bool,
     /// Values of columns that belong to a domain, over the row as it was read.
     restricted: Vec<(usize, Program)>,
+    /// Those whose domains call users' functions.
+    calling_restricted: Vec<(usize, Program)>,
     /// WHERE.
     filter: Option<Program>,
     /// By field: it is never NULL by what it says, and also where that is quoted.
@@ -91,6 +93,8 @@ impl CopyIn {
         };
         let (calling_defaults, defaults): (Vec<_>, Vec<_>) =
             compiled(defaults)?.into_iter().partition(|(_, value)| value.calls_routines());
+        let (calling_restricted, restricted): (Vec<_>, Vec<_>) =
+            compiled(restricted)?.into_iter().partition(|(_, value)| value.calls_routines());
         let filter = filter.map(Program::compile).transpose()?;
         let names: Vec<&str> = columns.iter().map(|column| table.columns[*column].name.as_str()).collect();
         for column in options.force_not_null.iter().chain(&options.force_null) {
@@ -106,6 +110,7 @@ impl CopyIn {
         Ok(CopyIn {
             calls: rules.call_routines()
                 || !calling_defaults.is_empty()
+                || !calling_restricted.is_empty()
                 || filter.as_ref().is_some_and(Program::calls_routines),
             has_begun: false,
             calling_defaults,
@@ -116,7 +121,8 @@ impl CopyIn {
             options,
             columns,
             defaults,
-            restricted: compiled(restricted)?,
+            restricted,
+            calling_restricted,
             filter,
             forced,
             sequences,
@@ -188,6 +194,10 @@ impl CopyIn {
         }
         let text = self.eval.text.clone();
         while self.read_row(data.is_none(), &text)? {
+            for (column, program) in &self.calling_restricted {
+                let value = cx.evaluate(program, &self.row).await;
+                self.row[*column] = value.map_err(|error| error.context(self.position_in(*column)))?;
+            }
             self.fill(cx.node).await?;
             for (column, program) in &self.calling_defaults {
                 self.row[*column] = cx.evaluate(program, &[]).await?;
@@ -420,19 +430,21 @@ impl CopyIn {
     /// Sees to it that values belong to their columns' domains.
     fn restrict(&mut self) -> Result<()> {
         for (position, program) in &self.restricted {
-            let value = program.eval_row(&self.eval, &self.row).map_err(|error| {
-                let column =
-                    format!("{}, column {}", self.position(), self.writer.table.columns[*position].name);
-                let field = self.columns.iter().position(|column| column == position);
-                error.context(match field.and_then(|i| self.fields.get(i)) {
-                    _ if self.options.binary => column,
-                    Some(input) => format!("{column}: \"{}\"", shorten(&String::from_utf8_lossy(input))),
-                    None => format!("{column}: null input"),
-                })
-            })?;
-            self.row[*position] = value;
+            let value = program.eval_row(&self.eval, &self.row);
+            self.row[*position] = value.map_err(|error| error.context(self.position_in(*position)))?;
         }
         Ok(())
+    }
+
+    /// `COPY t, line 3, column a: "x"`.
+    fn position_in(&self, position: usize) -> String {
+        let column = format!("{}, column {}", self.position(), self.writer.table.columns[position].name);
+        let field = self.columns.iter().position(|column| *column == position);
+        match field.and_then(|i| self.fields.get(i)) {
+            _ if self.options.binary => column,
+            Some(input) => format!("{column}: \"{}\"", shorten(&String::from_utf8_lossy(input))),
+            None => format!("{column}: null input"),
+        }
     }
 
     /// Defaults and row id.

@@ -26,11 +26,12 @@ impl Ddl<'_> {
             }
             TypeDefinition::Composite(_) => TypeForm::Composite(fields.to_vec()),
             TypeDefinition::Range { multirange, .. } => {
-                let name = match multirange {
-                    Some(name) => name.name.clone(),
-                    None => multirange_name(&new.name.name),
+                let (within, many) = match multirange {
+                    Some(name) => (self.creation_schema(name)?, name.name.clone()),
+                    None => (schema, multirange_name(&new.name.name)),
                 };
-                return self.create_range(id, schema, &new.name.name, &name, fields[0].ty.kind).await;
+                let (one, many) = ((schema, new.name.name.as_str()), (within, many.as_str()));
+                return self.create_range(id, one, many, fields[0].ty.kind).await;
             }
         };
         let definition = TypeDesc { array: self.node.new_oid().await?, form };
@@ -41,15 +42,14 @@ impl Ddl<'_> {
     async fn create_range(
         &mut self,
         id: Oid,
-        schema: Oid,
-        name: &str,
-        many: &str,
+        (schema, name): (Oid, &str),
+        (within, many): (Oid, &str),
         of: TypeKind,
     ) -> Result<()> {
         if type_by_name(many).is_some() {
             return Err(type_exists(many));
         }
-        self.lock_type_name(schema, many).await.map_err(|error| match error.state() {
+        self.lock_type_name(within, many).await.map_err(|error| match error.state() {
             SqlState::DUPLICATE_OBJECT => error
                 .detail(format!("Failed while creating a multirange type for type \"{name}\"."))
                 .hint("You can manually specify a multirange type name using the \"multirange_type_name\" attribute."),
@@ -61,7 +61,7 @@ impl Ddl<'_> {
         let multirange = TypeKind::scalar(many_id, many_array, Repr::Multirange);
         self.put_type(id, schema, name, TypeDesc { array, form: TypeForm::Range { of, multirange } }).await?;
         let definition = TypeDesc { array: many_array, form: TypeForm::Multirange(range) };
-        self.put_type(many_id, schema, many, definition).await
+        self.put_type(many_id, within, many, definition).await
     }
 
     /// CREATE DOMAIN.

@@ -44,7 +44,7 @@ impl Parser<'_> {
             p.expect("=")?;
             match option.name.as_str() {
                 "subtype" => of = Some(p.type_name()?),
-                "multirange_type_name" => multirange = Some(p.ident()?),
+                "multirange_type_name" => multirange = Some(p.object_name()?),
                 // Ranges are compared as their values are, and no index asks for distances.
                 "subtype_diff" => drop(p.object_name()?),
                 "collation" if p.object_name()?.name == "C" => {}

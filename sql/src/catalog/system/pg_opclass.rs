@@ -206,14 +206,18 @@ pub fn operator_class(method: IndexMethod, name: &str, ty: Type) -> Option<(bool
 
 /// OID of the operator class of a part of a key.
 pub(super) fn of_part(method: IndexMethod, part: &IndexColumn, table: &TableDesc) -> u32 {
-    let classes = classes(method);
     if let Some(name) = &part.class
-        && let Some(class) = classes.iter().find(|class| class.1 == name)
+        && let Some(class) = classes(method).iter().find(|class| class.1 == name)
     {
         return class.0;
     }
-    let default = |ty: &u32| classes.iter().find(|class| class.5 && class.4 == *ty && *ty != 0);
-    served(part.ty(table)).iter().find_map(default).map_or(0, |class| class.0)
+    of_type(method, part.ty(table))
+}
+
+/// OID of the operator class that is meant for a type where none is named; 0: there is none.
+pub(super) fn of_type(method: IndexMethod, ty: Type) -> u32 {
+    let default = |ty: &u32| classes(method).iter().find(|class| class.5 && class.4 == *ty && *ty != 0);
+    served(ty).iter().find_map(default).map_or(0, |class| class.0)
 }
 
 fn rows(_: &dyn CatalogSource) -> Vec<Row> {

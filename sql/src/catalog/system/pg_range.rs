@@ -1,7 +1,7 @@
 //! `pg_range`: what ranges consist of.
 
 use super::cell::*;
-use super::{CatalogSource, Row};
+use super::{CatalogSource, Row, pg_opclass};
 use crate::types::builtin::TYPES;
 use crate::types::{Repr, TypeKind, range};
 
@@ -18,8 +18,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("rngtypid", oid(kind.oid())),
             ("rngsubtype", oid(of.oid())),
             ("rngmultitypid", oid(many.oid())),
-            ("rngcollation", oid(0)),
-            ("rngsubopc", oid(0)),
+            ("rngcollation", oid(collation(of))),
+            ("rngsubopc", oid(pg_opclass::of_type(IndexMethod::BTree, of.into()))),
             ("rngcanonical", oid(0)),
             ("rngsubdiff", oid(0)),
         ])
