@@ -1,7 +1,8 @@
 //! What CREATE DATABASE takes over from its template: all objects under new OIDs, and their entries under new prefixes.
 //!
 //! Descriptors and entries are read at one snapshot, so they fit one another, and unlike in PostgreSQL others may go on using
-//! the template. Entries are copied as the bytes that they are: nothing is evaluated, and no index is sorted.
+//! the template. Entries are copied as the bytes that they are: nothing is evaluated, and no index is sorted. Only rows
+//! with composite values are encoded anew.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,8 +18,28 @@ use crate::catalog::namespace::public;
 use crate::catalog::{Catalog, Oid, RelationKind, TableDesc, TypeForm, store};
 use crate::storage::key::{self, PREFIX_LEN};
 use crate::storage::large_object;
-use crate::types::TypeKind;
+use crate::storage::row::{RowLayout, xid_of};
+use crate::types::{Datum, Repr, TypeKind};
 use crate::{Result, SqlError, SqlState};
+
+/// An index of the template.
+struct Source {
+    index: Oid,
+    /// Where its entries are rows with composite values.
+    rows: Option<RowLayout>,
+}
+
+impl Source {
+    /// The value of an entry, for the copy.
+    fn value(&self, key: &[u8], value: &[u8], new: &Renumbering) -> Result<Bytes> {
+        let Some(layout) = &self.rows else { return Ok(Bytes::copy_from_slice(value)) };
+        let (mut row, mut out) = (Vec::new(), Vec::new());
+        layout.decode(key, value, &mut row)?;
+        let row: Vec<Datum> = row.iter().map(|value| new.value(value)).collect();
+        layout.encode(&row, xid_of(value), &mut out)?;
+        Ok(out.into())
+    }
+}
 
 impl Ddl<'_> {
     /// Makes a database with all that a template has.
@@ -50,10 +71,15 @@ impl Ddl<'_> {
             new.0.insert(oid, if oid == template { database.id } else { self.node.new_oid().await? });
         }
         let (id, mut roles) = (database.id, BTreeSet::new());
-        let mut indexes = BTreeMap::from([(large_object::home(id), large_object::home(template))]);
+        let large_objects = Source { index: large_object::home(template), rows: None };
+        let mut indexes = BTreeMap::from([(large_object::home(id), large_objects)]);
         for object in &objects {
             let copy = new.copy(object)?;
-            indexes.extend(copy.indexes.iter().zip(&object.indexes).map(|(to, from)| (to.id, from.id)));
+            let has_records = object.columns.iter().any(|column| is_composite(column.ty.kind));
+            for (position, (to, from)) in copy.indexes.iter().zip(&object.indexes).enumerate() {
+                let rows = (position == 0 && has_records).then(|| RowLayout::new(&copy));
+                indexes.insert(to.id, Source { index: from.id, rows });
+            }
             if let Some((from, to)) = object.sequence.as_ref().zip(copy.sequence.as_ref()) {
                 self.node.sequences.copy((&mut *reader, from), (&mut *self.txn, to)).await?;
             }
@@ -72,23 +98,35 @@ impl Ddl<'_> {
             let schema = self.node.new_oid().await?;
             self.put(TableDesc { next_attnum: 1, ..public(schema, id) }).await?;
         }
-        self.copy_entries(reader, indexes).await
+        self.copy_entries(reader, indexes, &new).await
     }
 
     /// Fills new indexes with the entries of old ones. Those of many small ones are written together.
-    async fn copy_entries(&mut self, reader: &mut Txn, indexes: BTreeMap<Oid, Oid>) -> Result<()> {
+    async fn copy_entries(
+        &mut self,
+        reader: &mut Txn,
+        indexes: BTreeMap<Oid, Source>,
+        new: &Renumbering,
+    ) -> Result<()> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for (to, from) in indexes {
-            let (prefix, mut rest) = (key::index_prefix(to), Some(all_of(from)));
+            let (prefix, mut rest) = (key::index_prefix(to), Some(all_of(from.index)));
             while let Some(scan) = rest {
                 self.eval.session.check_cancel()?;
+                let mut failure = None;
                 let mut take = |key: &[u8], value: &[u8]| {
-                    let key = Bytes::from([&prefix[..], &key[PREFIX_LEN..]].concat());
-                    bytes += key.len() + value.len();
-                    entries.push((key, Bytes::copy_from_slice(value)));
-                    true
+                    let own = &key[PREFIX_LEN..];
+                    match from.value(own, value, new) {
+                        Ok(value) => {
+                            bytes += key.len() + value.len();
+                            entries.push((Bytes::from([&prefix[..], own].concat()), value));
+                        }
+                        Err(error) => failure = Some(error),
+                    }
+                    failure.is_none()
                 };
                 let next = reader.scan(&scan, &mut take).await?;
+                failure.map_or(Ok(()), Err)?;
                 rest = next.map(|start| Scan { start, ..scan });
                 if bytes >= CHUNK_BYTES {
                     self.txn.insert_new(std::mem::take(&mut entries)).await?;
@@ -111,7 +149,7 @@ async fn check_values(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) ->
         || table.row_expressions().any(|expression| holds_oids(catalog, expression.ty.kind));
     // The bounds of partitions are values, too.
     let parts = table.partitioned.as_ref().map_or(&[][..], |key| key.columns.as_slice());
-    let mut has_some = parts.iter().any(|part| holds_oids(catalog, part.ty(table).kind));
+    let mut has_some = parts.iter().any(|part| is_bound_to(catalog, part.ty(table).kind));
     let mut rest = table.indexes.first().filter(|_| is_held).map(|rows| all_of(rows.id));
     while let Some(scan) = rest.take().filter(|_| !has_some) {
         let mut note = |_: &[u8], _: &[u8]| {
@@ -125,10 +163,12 @@ async fn check_values(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) ->
         return Ok(());
     }
     Err(SqlError::unsupported(format!("a template whose table \"{}\" has OIDs in its values", table.name))
-        .detail("These are of regclass and its like, and of composite types with fields of users' types."))
+        .detail(
+            "These are of regclass and its like, and composite ones that are bounds of ranges or partitions.",
+        ))
 }
 
-/// Whether stored values of a type have OIDs of a database's objects in them: a composite one has the types of its fields.
+/// Whether values of a type have OIDs of a database's objects in them that [`Renumbering::value`] leaves as they are.
 fn holds_oids(catalog: &Catalog, kind: TypeKind) -> bool {
     let kind = kind.element().unwrap_or(kind);
     if TypeKind::from_oid(kind.oid()).is_some() {
@@ -136,10 +176,19 @@ fn holds_oids(catalog: &Catalog, kind: TypeKind) -> bool {
     }
     let Some(ty) = catalog.get(kind.oid()) else { return false };
     match ty.definition.as_ref().map(|definition| &definition.form) {
-        Some(TypeForm::Range { of, .. } | TypeForm::Multirange(of)) => holds_oids(catalog, *of),
+        Some(TypeForm::Range { of, .. } | TypeForm::Multirange(of)) => is_bound_to(catalog, *of),
         _ => {
-            let mut fields = ty.fields().unwrap_or_else(|| ty.row_fields()).iter().map(|field| field.ty.kind);
-            fields.any(|own| TypeKind::from_oid(own.oid()).is_none() || holds_oids(catalog, own))
+            let fields = ty.fields().unwrap_or_else(|| ty.row_fields());
+            fields.iter().any(|field| holds_oids(catalog, field.ty.kind))
         }
     }
+}
+
+/// Whether they may have any at all.
+fn is_bound_to(catalog: &Catalog, kind: TypeKind) -> bool {
+    is_composite(kind) || holds_oids(catalog, kind)
+}
+
+fn is_composite(kind: TypeKind) -> bool {
+    kind.element().unwrap_or(kind).repr() == Repr::Record
 }

@@ -7,7 +7,7 @@ GRANT USAGE ON SCHEMA shop TO reader;
 ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO reader;
 CREATE EXTENSION citext;
 CREATE TYPE shop.state AS ENUM ('open', 'paid');
-CREATE TYPE place AS (street text, number int);
+CREATE TYPE place AS (street text, number int, rent shop.state);
 CREATE TYPE states AS RANGE (subtype = shop.state);
 CREATE FUNCTION twice(n int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2 * n';
 CREATE DOMAIN amount AS int DEFAULT twice(1) CHECK (twice(VALUE) > 0);
@@ -37,8 +37,9 @@ CREATE POLICY paid ON shop.orders TO reader USING (state = 'paid');
 CREATE TABLE kept (id int);
 CREATE RULE keep AS ON DELETE TO kept DO INSTEAD INSERT INTO log VALUES ('paid', 'kept');
 INSERT INTO kept VALUES (1);
-INSERT INTO shop.buyers (name, home, tags) VALUES ('Ann', '(Elm,1)', '{new}'), ('Bob', NULL, '{old}');
+INSERT INTO shop.buyers (name, home, tags) VALUES ('Ann', '(Elm,1,paid)', '{new}'), ('Bob', NULL, '{old}');
 INSERT INTO shop.orders (buyer, state, before, within, parts) VALUES (1, 'paid', '{open}', '[open,paid]', '{1}'), (2, 'open', NULL, NULL, NULL);
+ALTER TABLE shop.buyers ADD COLUMN former place[] DEFAULT ARRAY['(Oak,2,open)'::place];
 CREATE MATERIALIZED VIEW totals AS SELECT sum(total) FROM shop.orders;
 CREATE TABLE many AS SELECT n, repeat(md5(n::text), 30) AS filler FROM generate_series(1, 3000) n;
 SELECT lo_from_bytea(77, 'large');
@@ -51,7 +52,7 @@ CREATE TABLE watched AS SELECT 'log'::regclass AS what;
 --! differs: the copy's row would name the table of the template
 CREATE DATABASE third TEMPLATE origin;
 --! session user@twin
-SELECT id, name::text, home FROM shop.buyers WHERE tags @> '{new}' AND name = 'ANN';
+SELECT id, name::text, home, former FROM shop.buyers WHERE tags @> '{new}' AND name = 'ANN';
 SELECT id, buyer, state, before, within, total, parts::text, gross FROM shop.orders ORDER BY id;
 --! session main
 DROP DATABASE origin WITH (FORCE);

@@ -2,6 +2,7 @@
 //! number, and nothing that was bound.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use prost::Message;
 
@@ -12,7 +13,7 @@ use super::{
 use crate::Result;
 use crate::catalog::dependency::{self, Part};
 use crate::catalog::{FIRST_USER_OID, Oid, TableDesc};
-use crate::types::TypeKind;
+use crate::types::{Datum, Record, TypeKind};
 
 /// New OIDs by the old ones.
 #[derive(Debug, Default)]
@@ -60,7 +61,33 @@ impl Renumbering {
         stored.routine.iter_mut().for_each(|routine| routine.renumber(self));
         stored.operator.iter_mut().for_each(|operator| operator.renumber(self));
         stored.cast.iter_mut().for_each(|cast| cast.renumber(self));
-        decode(&stored.encode_to_vec())
+        let mut copy = decode(&stored.encode_to_vec())?;
+        for missing in copy.columns.iter_mut().filter_map(|column| column.missing.as_mut()) {
+            *missing = self.value(missing);
+        }
+        Ok(copy)
+    }
+
+    /// The copy of a value: a composite one has the types of its fields in it.
+    pub fn value(&self, value: &Datum) -> Datum {
+        match value {
+            Datum::Array(array) => {
+                let items = array.items.iter().map(|item| self.value(item)).collect();
+                array.with_items(self.kind(array.element), items)
+            }
+            Datum::Record(record) => {
+                let fields =
+                    record.fields.iter().map(|(kind, own)| (self.kind(*kind), self.value(own))).collect();
+                Datum::Record(Arc::new(Record { fields, names: record.names.clone() }))
+            }
+            other => other.clone(),
+        }
+    }
+
+    fn kind(&self, kind: TypeKind) -> TypeKind {
+        let (mut oid, (mut partner, representation)) = (kind.oid(), kind.stored());
+        self.oids([&mut oid, &mut partner]);
+        TypeKind::restore(oid, partner, representation).unwrap_or(kind)
     }
 
     /// What says how a table's rows are.
