@@ -1,7 +1,7 @@
 //! How connections between nodes begin and carry bytes: encrypted where there are certificates, which both sides show
 //! then, and plain otherwise.
 //!
-//! Frames are written by whoever sends, without waiting and under a lock, so that behind its greeting a stream that they
+//! Frames are written by whoever sends, without waiting and one at a time, so that behind its greeting a stream that they
 //! go out on is no longer tokio's, but an [`Outlet`].
 
 use std::io::{self, IoSlice};

@@ -183,7 +183,7 @@ pub async fn answer_probes(mut socket: Stream) -> io::Result<()> {
     }
 }
 
-/// A frame on its way out.
+/// Frames on their way out.
 pub struct Sending {
     header: [u8; HEADER_BYTES],
     body: Bytes,
@@ -196,6 +196,16 @@ impl Sending {
     pub fn frame(body: Bytes) -> Sending {
         assert!(body.len() <= MAX_FRAME_BYTES, "frames are bounded far below (R8)");
         Sending { header: (body.len() as u32).to_le_bytes(), body, written: 0 }
+    }
+
+    /// Several, which are copied to be written at once.
+    pub fn frames(bodies: impl Iterator<Item = Bytes>) -> Sending {
+        let mut joined = Vec::new();
+        for Sending { header, body, .. } in bodies.map(Sending::frame) {
+            joined.extend_from_slice(&header);
+            joined.extend_from_slice(&body);
+        }
+        Sending { header: [0; HEADER_BYTES], body: joined.into(), written: HEADER_BYTES }
     }
 
     /// Writes what `outlet` takes; whether that was the rest.
