@@ -3,8 +3,8 @@
 //! Whoever brings work and finds the log idle takes the *seat* and drives the log on its own task:
 //! it steps Raft with all that is queued, writes and syncs one record, applies, answers. Work that
 //! arrives meanwhile is queued and makes the next batch. On an idle store a commit so crosses no
-//! thread; under load one sync serves many. After a few batches the driver, whose own caller waits
-//! too, hands the seat to one of those in the queue.
+//! thread; under load one sync serves many. After its batch the driver hands the seat to one of those in the
+//! queue: its own caller waits too, with locks that others want.
 //!
 //! Where there are other stores one task drives, which reads their messages too, on a thread of its own
 //! ([`crate::cluster`]): a commit waits for another store's answer in any case, which wakes that thread, and the workers,
@@ -48,9 +48,6 @@ use crate::replica::{ApplyStats, Ended, Made, Merging, Received, Regrouping, Rep
 use crate::store::{Applied, Inner, Lease, ProposeError, ReplicaProgress};
 use crate::together::Crew;
 use crate::waiter::{Certainty, Reply, Signal, Waiter, Waiting};
-
-/// Batches that a driver completes before it hands the seat over.
-const BATCHES_PER_DRIVER: usize = 4;
 
 /// Payload bytes that close a batch (R8): with the last command on top, a record stays below twice
 /// the largest command.
@@ -404,21 +401,14 @@ impl Seat {
 
     async fn drive(mut self) {
         let mut work = Vec::new();
-        for _ in 0..BATCHES_PER_DRIVER {
-            if !self.take_work(&mut work) {
-                return;
-            }
-            let core = self.core.as_mut().expect("a driver has the core");
-            if let Err(error) = core.process(&self.inner, &mut work).await {
-                self.fail(&error.to_string());
-                return;
-            }
-            if self.inner.cluster.has_met() {
-                // Messages of other stores come before the next batch.
-                break;
-            }
+        if !self.take_work(&mut work) {
+            return;
         }
-        self.hand_over();
+        let core = self.core.as_mut().expect("a driver has the core");
+        match core.process(&self.inner, &mut work).await {
+            Ok(()) => self.hand_over(),
+            Err(error) => self.fail(&error.to_string()),
+        }
     }
 
     /// Takes a batch from the queue; leaves the seat there and returns false if there is none.
