@@ -27,9 +27,6 @@ const TICK: Duration = Duration::from_millis(25);
 /// The same where the last look has found all in order: what changes that is noticed at once ([`Cluster::stir`]).
 const QUIET_TICK: Duration = Duration::from_millis(500);
 
-/// For so long a store gathers what nobody waits for ([`crate::quorum`]), unless it leads.
-const GATHER: Duration = Duration::from_millis(2);
-
 /// A log sync that takes longer lets the store ask for support no more: who cannot write cannot lead. With the support that it
 /// has by then that is less than a second.
 pub(crate) const HUNG_NANOS: u64 = 300_000_000;
@@ -44,6 +41,8 @@ pub(crate) struct Cluster {
     meeting: tokio::sync::Mutex<()>,
     /// Monotonic time at which the log sync under way began, plus one; zero: none is.
     sync_began: AtomicU64,
+    /// Monotonic time at which something that was gathered is to be sent ([`crate::quorum`]).
+    gathers_until: AtomicU64,
     tick_waits: AtomicBool,
     /// The last tick has found nothing to do, nor to wait for.
     is_quiet: AtomicBool,
@@ -63,6 +62,7 @@ impl Cluster {
             is_met: AtomicBool::new(false),
             meeting: tokio::sync::Mutex::new(()),
             sync_began: AtomicU64::new(0),
+            gathers_until: AtomicU64::new(u64::MAX),
             tick_waits: AtomicBool::new(false),
             is_quiet: AtomicBool::new(false),
             is_for_all: AtomicBool::new(false),
@@ -77,6 +77,10 @@ impl Cluster {
 
     pub(crate) fn sync_ended(&self) {
         self.sync_began.store(0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn gathers_until(&self, nanos: Option<u64>) {
+        self.gathers_until.store(nanos.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// The tick that was handed in is done; `is_quiet`: there was nothing to do, nor to wait for.
@@ -292,9 +296,10 @@ async fn receive(weak: Weak<Inner>) {
         let stirred = Arc::clone(&inner.cluster.stirred);
         let work_waits = Arc::clone(&inner.cluster.work_waits);
         let is_quiet = inner.cluster.is_quiet.load(Ordering::Relaxed);
+        let gathers_until = inner.cluster.gathers_until.load(Ordering::Relaxed);
         drop(inner);
         let between = if is_quiet { QUIET_TICK } else { TICK }.as_nanos() as u64;
-        let pause = (last_tick + between).saturating_sub(env.clock.monotonic_nanos());
+        let pause = (last_tick + between).min(gathers_until).saturating_sub(env.clock.monotonic_nanos());
         let mut frame = tokio::select! {
             biased;
             frame = env.transport.receive(Channel::Raft) => Some(frame),
@@ -310,12 +315,11 @@ async fn receive(weak: Weak<Inner>) {
         if inner.queue.lock().failed {
             return;
         }
-        let (mut work, mut bytes, mut is_unhurried) = (Vec::new(), 0, frame.is_some());
+        let (mut work, mut bytes) = (Vec::new(), 0);
         // All that came meanwhile, for one record of the log.
         while let Some((from, received)) = frame {
             bytes += received.len();
             if let Some(frame) = inner.received(from, received) {
-                is_unhurried &= frame.is_unhurried();
                 work.push(Work::Receive { from, frame });
             }
             let more = bytes < FRAME_BYTES;
@@ -333,17 +337,13 @@ async fn receive(weak: Weak<Inner>) {
                 work.push(Work::Tick { all });
             }
         }
+        if now >= gathers_until {
+            // Somebody else may be driving, and for long.
+            inner.cluster.gathers_until(None);
+            work.push(Work::Send);
+        }
         inner.hand_in(work);
         inner.drive().await;
-        // What the stores that it leads answer is waited for.
-        if is_unhurried && bytes < FRAME_BYTES && !inner.leads() {
-            drop(inner);
-            tokio::select! {
-                biased;
-                () = work_waits.notified() => work_waits.notify_one(),
-                () = env.runtime.sleep(GATHER) => {}
-            }
-        }
     }
 }
 

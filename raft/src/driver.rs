@@ -43,6 +43,7 @@ use crate::membership::Change;
 use crate::message::{RaftFrame, RangeMessage};
 use crate::metrics;
 use crate::open::Together;
+use crate::quorum::{Gathered, Ranking};
 use crate::record::{BLOCK, Marker, RecordWriter};
 use crate::replica::{ApplyStats, Ended, Made, Merging, Received, Regrouping, Replica};
 use crate::store::{Applied, Inner, Lease, ProposeError, ReplicaProgress};
@@ -99,6 +100,8 @@ pub(crate) enum Work {
     Receive { from: NodeId, frame: RaftFrame },
     /// Time has passed, also for ranges at rest if it is for `all`. Nobody waits for it.
     Tick { all: bool },
+    /// What was gathered for another store is due. Nobody waits for it.
+    Send,
 }
 
 impl Work {
@@ -117,7 +120,7 @@ impl Work {
             | Work::Collectable { reply, .. }
             | Work::Close { reply, .. }
             | Work::Cede { reply, .. } => Some(reply),
-            Work::Receive { .. } | Work::Shipped { .. } | Work::Tick { .. } => None,
+            Work::Receive { .. } | Work::Shipped { .. } | Work::Tick { .. } | Work::Send => None,
         }
     }
 
@@ -136,7 +139,7 @@ impl Work {
             | Work::Collectable { reply, .. }
             | Work::Close { reply, .. }
             | Work::Cede { reply, .. } => Some(reply),
-            Work::Receive { .. } | Work::Shipped { .. } | Work::Tick { .. } => None,
+            Work::Receive { .. } | Work::Shipped { .. } | Work::Tick { .. } | Work::Send => None,
         }
     }
 
@@ -187,6 +190,10 @@ pub(crate) struct Core {
     pub(crate) sync_nanos: u64,
     /// Messages to other stores.
     pub(crate) outgoing: BTreeMap<NodeId, Vec<RangeMessage>>,
+    /// Those that nobody waits for.
+    pub(crate) gathered: BTreeMap<NodeId, Gathered>,
+    /// Whom leaders wait for.
+    pub(crate) ranking: Ranking,
     /// The ranges that the present batch has to do with: no others are stepped.
     pub(crate) touched: Vec<RangeId>,
     /// The ranges that the next tick may find something to do for.
@@ -522,6 +529,8 @@ impl Core {
             waiting: Vec::new(),
             sync_nanos: 0,
             outgoing: BTreeMap::new(),
+            gathered: BTreeMap::new(),
+            ranking: Ranking::default(),
             touched: Vec::new(),
             awake: BTreeSet::new(),
             crews: Vec::new(),
@@ -647,6 +656,8 @@ impl Core {
                 }),
                 Work::Receive { from, frame } => self.receive(inner, from, frame)?,
                 Work::Tick { all } => self.tick(inner, all)?,
+                // As each batch does.
+                Work::Send => {}
             }
         }
         for range in &self.touched {

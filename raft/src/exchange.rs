@@ -11,6 +11,7 @@ use crate::RangeId;
 use crate::driver::Core;
 use crate::liveness::{Now, Terms};
 use crate::message::{FRAME_BYTES, RaftFrame, RangeMessage};
+use crate::quorum::Gathered;
 use crate::replica::{Received, Replica, Turn};
 use crate::store::Inner;
 
@@ -98,8 +99,12 @@ impl Core {
                 // It may be for this one to stand.
                 inner.cluster.stir();
             }
+            let answers = message.msg_type() == MessageType::MsgAppendResponse;
             replica.receive(received, terms, now)?;
             replica.settle_leadership(terms);
+            if answers && let Some(overtaken) = self.replicas[&range].overtaken_by(from, &self.ranking) {
+                self.ranking.put_back(overtaken);
+            }
         }
         Ok(())
     }
@@ -250,20 +255,24 @@ impl Core {
         for message in messages {
             if let Some(store) = replica.store_of(message.to) {
                 let unhurried =
-                    message.msg_type() == MessageType::MsgAppend && !replica.waits_for(message.to);
+                    message.msg_type() == MessageType::MsgAppend && !replica.waits_for(store, &self.ranking);
                 let start = replica.start_for(message.to);
                 let stands = matches!(
                     message.msg_type(),
                     MessageType::MsgRequestPreVote | MessageType::MsgRequestVote
                 );
                 let message = RangeMessage::new(range, replica.follows_in(store), &message);
-                let mut message = RangeMessage { passed, unhurried, start, ..message };
+                let mut message = RangeMessage { passed, start, ..message };
                 if stands && let Some(holder) = replica.last_holder() {
                     let descriptor = replica.descriptor();
                     let (start, generation) = (descriptor.start.clone(), descriptor.generation);
                     message = RangeMessage { start, generation, holder, ..message };
                 }
-                self.outgoing.entry(store).or_default().push(message);
+                if unhurried {
+                    self.gathered.entry(store).or_default().add(message);
+                } else {
+                    self.outgoing.entry(store).or_default().push(message);
+                }
             }
         }
     }
@@ -279,16 +288,30 @@ impl Core {
                 inner.pasts.close(*range, upto);
             }
             let passed = replica.slowest();
-            for (id, store) in replica.others() {
-                let unhurried = !replica.waits_for(id);
-                let told = RangeMessage::closed(*range, index, upto.0);
-                let told = RangeMessage { unhurried, passed, ..told };
+            for store in replica.peers() {
+                let told = RangeMessage { passed, ..RangeMessage::closed(*range, index, upto.0) };
                 self.outgoing.entry(store).or_default().push(told);
             }
         }
     }
 
+    /// Puts what was gathered for long enough before what is sent next, and has the driver come back for the rest.
+    fn end_gatherings(&mut self, inner: &Inner) {
+        if self.gathered.is_empty() {
+            return;
+        }
+        let now = inner.env.clock.monotonic_nanos();
+        for (store, gathered) in &mut self.gathered {
+            let urgent = self.outgoing.get(store).map_or(&[][..], Vec::as_slice);
+            if gathered.is_due(now) || urgent.iter().any(|message| gathered.has(message.range)) {
+                self.outgoing.entry(*store).or_default().splice(..0, gathered.take(now));
+            }
+        }
+        inner.cluster.gathers_until(self.gathered.values().filter_map(Gathered::due_nanos).min());
+    }
+
     pub(crate) fn send(&mut self, inner: &Inner) {
+        self.end_gatherings(inner);
         if self.outgoing.is_empty() {
             return;
         }

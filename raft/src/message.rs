@@ -38,6 +38,7 @@ pub struct RaftFrame {
 /// A message of a range's group.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeMessage {
+    // Tag 9 is not free: earlier builds send it.
     /// Which range.
     #[prost(uint64, tag = "1")]
     pub range: RangeId,
@@ -69,9 +70,6 @@ pub struct RangeMessage {
     /// See `closed`.
     #[prost(uint64, tag = "8")]
     pub closed_at: u64,
-    /// From a leader: nobody waits for what comes of it ([`crate::quorum`]).
-    #[prost(bool, tag = "9")]
-    pub unhurried: bool,
     /// To a replica that is not known to have anything yet, and from a candidate: the range's first key.
     #[prost(bytes = "bytes", tag = "10")]
     pub start: Bytes,
@@ -97,11 +95,6 @@ impl RaftFrame {
             return Err(Error::NewerFormat { found: frame.format, supported: FORMAT });
         }
         Ok(frame)
-    }
-
-    /// Whether nobody waits for what comes of any of its messages.
-    pub fn is_unhurried(&self) -> bool {
-        self.messages.iter().all(|message| message.unhurried)
     }
 }
 

@@ -1,68 +1,86 @@
 //! The followers that a leader waits for.
 //!
-//! An entry is committed once a quorum has it, so of its voters a leader needs the answers of just enough; who has
-//! them first is one of those. The others are told that nobody waits: they gather what comes within a short while
-//! ([`crate::cluster`]) into one record of the log, one sync and one answer, which saves the third of three nodes
-//! most of its wakeups and syncs under load. One of them that gets ahead of one that is waited for takes its place, so
-//! whatever becomes of that one, an entry waits for a gathering once.
+//! An entry is committed once a quorum has it, so of its voters a leader needs the answers of just enough. What goes to the
+//! others is *gathered*: such a store is sent something once in [`GATHER_NANOS`] at most, which it takes into one record of
+//! its log, with one sync and one answer. That saves the third of three nodes most of its wake-ups and syncs under load. One
+//! of them that gets ahead of one that is waited for takes its place, so whatever becomes of that one, an entry waits for a
+//! gathering once.
+//!
+//! Stores are ranked for all ranges alike: one that is waited for in some range syncs in any case.
 
-/// Of a leader, in one term and by one descriptor.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Quorum {
-    term: u64,
-    generation: u64,
-    replicas: Vec<u64>,
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_kv::seam::NodeId;
+
+use crate::RangeId;
+use crate::message::RangeMessage;
+
+/// For so long is gathered what nobody waits for.
+const GATHER_NANOS: u64 = 5_000_000;
+
+/// So much is worth a sync of its own.
+const GATHER_BYTES: usize = 64 << 10;
+
+/// In which order stores are waited for.
+#[derive(Debug, Default)]
+pub(crate) struct Ranking {
+    /// The lower, the sooner; zero where nothing is said.
+    ranks: BTreeMap<NodeId, i64>,
 }
 
-impl Quorum {
-    /// Whether it was made for this term and generation of the descriptor.
-    pub fn is_of(&self, term: u64, generation: u64) -> bool {
-        (self.term, self.generation) == (term, generation)
+impl Ranking {
+    /// Less for a store that is waited for rather than another one.
+    pub(crate) fn of(&self, store: NodeId) -> (i64, NodeId) {
+        (self.ranks.get(&store).copied().unwrap_or(0), store)
     }
 
-    /// As many of `followers`, the other voters and what they have, as make a quorum with the leader: those that have
-    /// most.
-    pub fn new(term: u64, generation: u64, mut followers: Vec<(u64, u64)>) -> Quorum {
-        let needed = followers.len().div_ceil(2);
-        followers.sort_by_key(|(_, matched)| std::cmp::Reverse(*matched));
-        let replicas = followers.into_iter().take(needed).map(|(replica, _)| replica).collect();
-        Quorum { term, generation, replicas }
+    /// Puts a store before all others.
+    pub(crate) fn prefer(&mut self, store: NodeId) {
+        let first = self.ranks.values().copied().fold(0, i64::min);
+        self.ranks.insert(store, first - 1);
     }
 
-    /// Whether the leader waits for a voter.
-    pub fn has(&self, replica: u64) -> bool {
-        self.replicas.contains(&replica)
-    }
-
-    /// A voter has answered: if it has more than one of these, it takes its place.
-    pub fn answered(&mut self, replica: u64, matched: impl Fn(u64) -> u64) {
-        if self.has(replica) {
-            return;
-        }
-        if let Some(least) = self.replicas.iter_mut().min_by_key(|replica| matched(**replica))
-            && matched(replica) > matched(*least)
-        {
-            *least = replica;
-        }
+    /// Puts a store behind all others.
+    pub(crate) fn put_back(&mut self, store: NodeId) {
+        let last = self.ranks.values().copied().fold(0, i64::max);
+        self.ranks.insert(store, last + 1);
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// What nobody waits for, on its way to one store.
+#[derive(Debug, Default)]
+pub(crate) struct Gathered {
+    messages: Vec<RangeMessage>,
+    ranges: BTreeSet<RangeId>,
+    bytes: usize,
+    /// Monotonic time from which on the next may go.
+    due_nanos: u64,
+}
 
-    #[test]
-    fn as_many_as_are_needed_and_who_gets_ahead() {
-        let mut of_three = Quorum::new(1, 1, vec![(2, 10), (3, 12)]);
-        assert!(of_three.has(3) && !of_three.has(2));
-        of_three.answered(2, |_| 12);
-        assert!(of_three.has(3), "as much is not more");
-        of_three.answered(2, |replica| if replica == 2 { 13 } else { 12 });
-        assert!(of_three.has(2) && !of_three.has(3));
-        let mut of_five = Quorum::new(1, 1, vec![(2, 10), (3, 12), (4, 9), (5, 11)]);
-        assert_eq!([2, 3, 4, 5].map(|replica| of_five.has(replica)), [false, true, false, true]);
-        of_five.answered(4, |replica| [0, 0, 10, 12, 12, 11][replica as usize]);
-        assert_eq!([2, 3, 4, 5].map(|replica| of_five.has(replica)), [false, true, true, false]);
-        assert!(Quorum::new(1, 1, vec![(2, 0)]).has(2), "one of two is needed");
+impl Gathered {
+    pub(crate) fn add(&mut self, message: RangeMessage) {
+        self.bytes += message.raft.len();
+        self.ranges.insert(message.range);
+        self.messages.push(message);
+    }
+
+    /// When something is to be sent at the latest; none: nothing waits.
+    pub(crate) fn due_nanos(&self) -> Option<u64> {
+        (!self.messages.is_empty()).then_some(self.due_nanos)
+    }
+
+    /// Whether something waits that a message of this range must not pass: a follower would refuse that one.
+    pub(crate) fn has(&self, range: RangeId) -> bool {
+        self.ranges.contains(&range)
+    }
+
+    /// Whether it has waited for long enough, or is much.
+    pub(crate) fn is_due(&self, now_nanos: u64) -> bool {
+        self.bytes >= GATHER_BYTES || self.due_nanos().is_some_and(|due| due <= now_nanos)
+    }
+
+    /// All of it, which is sent now.
+    pub(crate) fn take(&mut self, now_nanos: u64) -> Vec<RangeMessage> {
+        std::mem::replace(self, Gathered { due_nanos: now_nanos + GATHER_NANOS, ..Gathered::default() }).messages
     }
 }

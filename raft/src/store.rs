@@ -47,6 +47,9 @@ pub const FIRST_RANGE: RangeId = 1;
 /// How often it is looked whether a clock has caught up with what it has to.
 const CATCH_UP: Duration = Duration::from_millis(10);
 
+/// How often a leader looks again whether the replica that it is to give way to has caught up.
+const CEDE_AGAIN: usize = 3;
+
 /// Sizes and limits of a store.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -669,7 +672,16 @@ impl Store {
     /// no more, and has that one campaign at once. With a captain goes its crew. Where that comes to nothing this
     /// store may lead again. What is under way is not lost. Fails where this store does not lead or the other one is behind.
     pub async fn cede(&self, range: RangeId, to: NodeId) -> Result<(), ProposeError> {
-        self.inner.submit(|reply| Work::Cede { range, to, reply }).await.map(|_| ())
+        let cede = async || self.inner.submit(|reply| Work::Cede { range, to, reply }).await.map(|_| ());
+        for _ in 0..CEDE_AGAIN {
+            match cede().await {
+                // It may lack no more than what was gathered for it ([`crate::quorum`]).
+                Err(ProposeError::Unavailable(_)) if self.lease(range).is_some() => {}
+                outcome => return outcome,
+            }
+            self.inner.env.runtime.sleep(CATCH_UP).await;
+        }
+        cede().await
     }
 
     /// Gives the range a replica on `store`, without a vote, where it has none. It is filled from then on. For its
@@ -1092,12 +1104,6 @@ impl Inner {
         if before != leader {
             self.lease_notice.give();
         }
-    }
-
-    /// Whether a captain's leader is here, as far as is known.
-    pub(crate) fn leads(&self) -> bool {
-        let (ranges, leaders) = (self.ranges(), self.leaders.read());
-        ranges.captains.iter().any(|captain| leaders.get(captain) == Some(&self.identity.store))
     }
 
     #[inline]

@@ -329,6 +329,8 @@ impl Core {
     /// Gives a range away, and with a captain its crew.
     pub(crate) fn cede(&mut self, inner: &Inner, range: RangeId, to: NodeId) -> Result<(), String> {
         let now = inner.now_for_liveness();
+        // Under load one that is not waited for is always behind: it is not when this is tried again.
+        self.ranking.prefer(to);
         match self.touch(range) {
             Some(replica) => replica.cede(to, now)?,
             None => return Err(format!("no range {range} in this store")),

@@ -39,6 +39,39 @@ fn three_stores_elect_a_leader_replicate_and_agree() {
 }
 
 #[test]
+fn under_load_one_follower_syncs_seldom_and_takes_the_place_of_the_other_at_once() {
+    for seed in 0..6 {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            // How long writes take that follow one another, the slowest last.
+            let write_for = async |ms: u64| {
+                let (until, mut took) = (world.now_ms() + ms, Vec::new());
+                while world.now_ms() < until {
+                    let begun = world.now_ms();
+                    world.write(leader, "1").await;
+                    took.push(world.now_ms() - begun);
+                }
+                took.sort_unstable();
+                took
+            };
+            let syncs = || [0, 1, 2].map(|node| world.store(node).expect("it runs").stats().syncs);
+            let before = syncs();
+            let usual = write_for(300).await;
+            let [led, first, second] =
+                [0, 1, 2].map(|next| (leader + next) % 3).map(|node| syncs()[node] - before[node]);
+            // Who was gathered for syncs once a gathering, and once more for each change of places.
+            assert!(first + second <= led + 2 * 300 / 5, "seed {seed}: {first} and {second} of {led}");
+            assert!(first + second < 2 * led * 4 / 5, "seed {seed}: {first} and {second} of {led}");
+            world.crash((leader + 1 + seed as usize % 2) % 3);
+            let then = write_for(300).await;
+            assert!(then[then.len() - 1] <= usual[usual.len() - 1] + 7, "seed {seed}: {then:?}");
+            assert!(then.len() > usual.len() * 3 / 4, "seed {seed}: {} of {}", then.len(), usual.len());
+        });
+    }
+}
+
+#[test]
 fn a_killed_leader_is_replaced_within_a_second() {
     let mut longest = 0;
     for seed in 0..60 {
