@@ -113,7 +113,12 @@ fn closing(seed: u64, faults: Faults) -> (bool, u32) {
             world.network.set_link(world.ids[leader], world.ids[other], link);
         }
         for i in 0..60_u64 {
-            world.write(leader, &i.to_string()).await;
+            let done = world.put(leader, "k", &i.to_string(), 1_000).await;
+            if matches!(done, Some(Err(ProposeError::Unavailable(_)))) && world.serving() != [leader] {
+                // So many requests for support were lost in a row.
+                return;
+            }
+            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
             let upto = store.hlc().reading();
             store.close_past(FIRST_RANGE, upto).await.expect("it leads");
             world.sleep(SimRng::stream(seed, &format!("pause {i}")).below(30)).await;

@@ -78,15 +78,24 @@ impl TokioRuntime {
 
     /// Ends all tasks.
     pub async fn stop(&self) {
-        let mut tasks = std::mem::take(&mut *self.tasks.lock());
-        tasks.shutdown().await;
-        let threads = std::mem::take(&mut *self.threads.lock());
+        self.stop_tasks().await;
+        let (threads, mut runtimes) = (std::mem::take(&mut *self.threads.lock()), Vec::new());
         for Dedicated { stop, thread } in threads {
             // An error: it has ended by itself.
             let _ = stop.send(());
             // Its task does not panic, as it is caught.
-            let _ = self.handle.spawn_blocking(|| thread.join()).await;
+            if let Ok(Ok(runtime)) = self.handle.spawn_blocking(|| thread.join()).await {
+                runtimes.push(runtime);
+            }
         }
+        // What those have left half done has become tasks, with timers of their threads.
+        self.stop_tasks().await;
+        drop(runtimes);
+    }
+
+    async fn stop_tasks(&self) {
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
+        tasks.shutdown().await;
     }
 
     /// `task`, whose panic is told.
@@ -104,7 +113,18 @@ impl TokioRuntime {
 /// A task's own thread.
 struct Dedicated {
     stop: oneshot::Sender<()>,
-    thread: std::thread::JoinHandle<()>,
+    thread: std::thread::JoinHandle<Ended>,
+}
+
+/// The runtime of a thread that has ended, which may be dropped anywhere.
+struct Ended(Option<tokio::runtime::Runtime>);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 impl Runtime for TokioRuntime {
@@ -128,6 +148,7 @@ impl Runtime for TokioRuntime {
                             () = task => {}
                         }
                     });
+                    Ended(Some(runtime))
                 };
                 std::thread::Builder::new().name(name.into()).spawn(run)
             });

@@ -335,7 +335,11 @@ impl Db {
     /// Carries out an encoded request of another node and returns the encoded answer. The caller
     /// drives it to its end, whether or not somebody still waits for the answer.
     pub async fn serve(&self, request: Bytes) -> Bytes {
-        let request = Request::decode(request).ok();
+        self.serve_decoded(Request::decode(request).ok()).await
+    }
+
+    /// The same of one that is decoded, if it is one.
+    pub(crate) async fn serve_decoded(&self, request: Option<Request>) -> Bytes {
         let answer =
             |outcome| Answer { version: WIRE_VERSION, outcome, ..Answer::default() }.encode_to_vec().into();
         match &request {

@@ -623,12 +623,13 @@ impl There {
     ) -> Result<Reads, TxnError> {
         // Of a statement that has failed.
         self.later = None;
-        let mut pieces = pieces(reads, self.stamps_lease(), READS_BYTES);
-        let last = pieces.pop().unwrap_or_default();
+        let mut pieces = pieces(reads, self.stamps_lease(), READS_BYTES).into_iter();
+        // A full one: by its size the leaseholder tells a commit that may take long ([`crate::wire::calls`]).
+        let first = pieces.next().unwrap_or_default();
         for reads in pieces {
             self.step(asking, locks, Body::Stage(Stage { reads })).await?;
         }
-        Ok(last)
+        Ok(first)
     }
 
     pub(super) async fn write_intents(

@@ -8,19 +8,27 @@
 //!
 //! Numbers count from the beginning of the caller's life, which each frame names: answers to an earlier life are
 //! nobody's.
+//!
+//! Frames are read on a thread of their own, which also carries out what is *brief* ([`is_brief`]): a row's lock, or a small
+//! commit, takes less time than waking another thread does. All else goes to the workers, and so does everything while
+//! frames come faster than that thread gets on.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::seam::{BoxFuture, Channel, Env};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::{CallError, NodeId, Remote};
+use super::{Body, CallError, NodeId, Reads, Remote, Request};
 use crate::Db;
 
 /// How often the other side is asked whether a call is under way, at most.
@@ -39,6 +47,12 @@ const MAX_SERVED: usize = 16_384;
 
 /// Bytes of their requests.
 const MAX_SERVED_BYTES: usize = 256 << 20;
+
+/// Larger requests are not brief.
+const BRIEF_BYTES: usize = 4 << 10;
+
+/// Who has found so many frames without having to wait for one is behind.
+const BEHIND: usize = 16;
 
 /// What a frame is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
@@ -129,17 +143,7 @@ impl Calls {
     pub fn serve(self: &Arc<Calls>, server: Weak<Db>) {
         self.server.set(server).expect("it is set once");
         let (env, calls) = (self.env.clone(), Arc::downgrade(self));
-        let task = async move {
-            loop {
-                let (from, frame) = env.transport.receive(Channel::Request).await;
-                let Some(calls) = calls.upgrade() else { return };
-                match Frame::decode(frame) {
-                    Ok(frame) => calls.take(from, frame),
-                    Err(error) => tracing::warn!(from, %error, "an undecodable frame of a call"),
-                }
-            }
-        };
-        self.env.runtime.spawn("calls", Box::pin(task));
+        self.env.runtime.spawn_dedicated("calls", Box::pin(receive(env, calls)));
         let (env, begun, calls) = (self.env.clone(), Arc::clone(&self.begun), Arc::downgrade(self));
         let task = async move {
             while let Some(calls) = calls.upgrade() {
@@ -178,10 +182,10 @@ impl Calls {
         self.server.get().and_then(Weak::upgrade)
     }
 
-    fn take(self: &Arc<Calls>, from: NodeId, frame: Frame) {
+    /// Takes a frame that is no request.
+    fn take(&self, from: NodeId, frame: Frame) {
         let (kind, name) = (frame.kind(), (frame.life, frame.call));
         let said = match kind {
-            Kind::Ask => return self.carry_out(from, name, frame.body),
             Kind::Poke => {
                 if let Some(server) = self.server() {
                     server.heard(from);
@@ -193,7 +197,7 @@ impl Calls {
             Kind::Answer => Said::Answer(frame.body),
             Kind::UnderWay => Said::UnderWay,
             Kind::Unknown => Said::Unknown,
-            Kind::Unspecified => return,
+            Kind::Ask | Kind::Unspecified => return,
         };
         if frame.life == self.life
             && let Some(waiting) = self.waiting.lock().get(&frame.call)
@@ -203,29 +207,33 @@ impl Calls {
         }
     }
 
-    fn carry_out(self: &Arc<Calls>, from: NodeId, name: (u64, u64), request: Bytes) {
-        let Some(server) = self.server() else { return };
+    /// What carries a request out and answers it, and whether that is brief. None: not now.
+    fn carry_out(self: &Arc<Calls>, from: NodeId, frame: Frame) -> Option<(BoxFuture<'static, ()>, bool)> {
+        let (server, name, request) = (self.server()?, (frame.life, frame.call), frame.body);
         let call = (from, name.0, name.1);
         {
             let mut served = self.served.lock();
             if served.calls.contains_key(&call) {
-                return;
+                return None;
             }
             if served.calls.len() >= MAX_SERVED || served.bytes + request.len() > MAX_SERVED_BYTES {
                 tracing::warn!(from, "a request is left for later: too many are carried out");
-                return;
+                return None;
             }
             served.bytes += request.len();
             served.calls.insert(call, request.len());
         }
         let under_way = Serving { calls: Arc::clone(self), call };
+        let brief = (request.len() <= BRIEF_BYTES).then(|| Request::decode(request.clone()).ok());
+        let brief = brief.flatten().filter(is_brief);
+        let is_brief = brief.is_some();
         let task = async move {
-            let answer = server.serve(request).await;
+            let answer = server.serve_decoded(brief.or_else(|| Request::decode(request).ok())).await;
             let calls = Arc::clone(&under_way.calls);
             drop(under_way);
             calls.send(from, Kind::Answer, name, answer);
         };
-        self.env.runtime.spawn("request", Box::pin(task));
+        Some((Box::pin(task), is_brief))
     }
 
     /// A call of this node to itself: its gateway looked for the leaseholder elsewhere, and it is here.
@@ -269,6 +277,45 @@ impl Calls {
                 Said::Nothing => self.send(node, Kind::Poke, name, Bytes::new()),
             }
         }
+    }
+}
+
+/// Takes the frames that come, until the calls are no more.
+async fn receive(env: Env, calls: Weak<Calls>) {
+    let (mut under_way, mut in_a_row) = (FuturesUnordered::<BoxFuture<'static, ()>>::new(), 0);
+    loop {
+        let mut next = env.transport.receive(Channel::Request);
+        let (from, frame) = poll_fn(|context| {
+            while let Poll::Ready(Some(())) = under_way.poll_next_unpin(context) {}
+            let next = next.as_mut().poll(context);
+            in_a_row = if next.is_ready() { in_a_row + 1 } else { 0 };
+            next
+        })
+        .await;
+        let Some(calls) = calls.upgrade() else { return };
+        match Frame::decode(frame) {
+            Ok(frame) if frame.kind() == Kind::Ask => match calls.carry_out(from, frame) {
+                Some((task, true)) if in_a_row < BEHIND => under_way.push(task),
+                Some((task, _)) => env.runtime.spawn("request", task),
+                None => {}
+            },
+            Ok(frame) => calls.take(from, frame),
+            Err(error) => tracing::warn!(from, %error, "an undecodable frame of a call"),
+        }
+    }
+}
+
+/// Whether a small request keeps a processor for no longer than some keys take, however long it waits. A span may have any number.
+fn is_brief(request: &Request) -> bool {
+    let are_points = |reads: &Reads| reads.spans.is_empty() && reads.looks.is_empty();
+    match &request.body {
+        Some(Body::Commit(commit)) => are_points(&commit.reads),
+        Some(Body::Prepare(prepare)) => are_points(&prepare.commit.reads),
+        Some(Body::Settle(settle)) => are_points(&settle.reads),
+        Some(Body::Stage(stage)) => are_points(&stage.reads),
+        Some(Body::Lock(_) | Body::Points(_) | Body::Draw(_) | Body::DrawOver(_)) => true,
+        Some(Body::Decide(_) | Body::End(_) | Body::Announce(_)) => true,
+        _ => false,
     }
 }
 
