@@ -81,6 +81,7 @@ impl Gathered {
 
     /// All of it, which is sent now.
     pub(crate) fn take(&mut self, now_nanos: u64) -> Vec<RangeMessage> {
-        std::mem::replace(self, Gathered { due_nanos: now_nanos + GATHER_NANOS, ..Gathered::default() }).messages
+        std::mem::replace(self, Gathered { due_nanos: now_nanos + GATHER_NANOS, ..Gathered::default() })
+            .messages
     }
 }

@@ -44,7 +44,7 @@ pub const FIRST_STORE: NodeId = 1;
 /// The range that a cluster begins with: it has all keys, and keeps the first ones where it is split.
 pub const FIRST_RANGE: RangeId = 1;
 
-/// How often it is looked whether a clock has caught up with what it has to.
+/// How often it is looked whether a clock or a replica has caught up with what it has to.
 const CATCH_UP: Duration = Duration::from_millis(10);
 
 /// How often a leader looks again whether the replica that it is to give way to has caught up.

@@ -168,6 +168,8 @@ fn leaders_that_gave_way_to_one_another_do_not_wait_for_one_another() {
             world.write(first, "1").await;
             // It follows the first, and votes for nobody for half a second.
             world.crash(second);
+            // The support of its last life has to end before it gets any.
+            world.sleep(600).await;
             world.start(second).await;
             world.sleep(250).await;
             world.write(first, "2").await;

@@ -773,7 +773,8 @@ impl Replica {
             return None;
         }
         let (_, has) = self.close_voters().find(|(other, _)| *other == store)?;
-        let is_overtaken = |(other, matched): &(NodeId, u64)| *matched < has && self.waits_for(*other, ranking);
+        let is_overtaken =
+            |(other, matched): &(NodeId, u64)| *matched < has && self.waits_for(*other, ranking);
         self.close_voters().find(is_overtaken).map(|(other, _)| other)
     }
 

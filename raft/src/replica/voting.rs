@@ -12,7 +12,11 @@ use super::{Replica, tell};
 use crate::entries::FIRST_TERM;
 use crate::liveness::{Now, Terms};
 
-/// The longest wait of a replica that may campaign, so that they do not all do at once.
+/// The longest wait of a replica that may campaign, so that mostly one does. It adds to each outage; of two that stand at once
+/// one gives way ([`Replica::hears_candidate`]).
+const FIRST_STAGGER: Duration = Duration::from_millis(40);
+
+/// The same where an election has come to nothing.
 const STAGGER: Duration = Duration::from_millis(150);
 
 /// How soon a replica stands again whose turn it is, times two for each attempt so far: others may have to hear first that
@@ -343,7 +347,8 @@ impl Replica {
             Some(at) => now.nanos >= at,
             None => {
                 let longer = if turn == Turn::Later { LATER.as_nanos() as u64 + slack } else { 0 };
-                let wait = if self.is_only_voter() { 0 } else { longer + draw() % stagger };
+                let first = FIRST_STAGGER.as_nanos() as u64;
+                let wait = if self.is_only_voter() { 0 } else { longer + draw() % first };
                 self.voting.campaign_at = Some(now.nanos + wait);
                 return Ok(false);
             }
