@@ -227,8 +227,29 @@ fn a_staging_transaction_is_judged_as_its_client_was_told() {
         let faults = Faults { late_intents: true, ..Faults::default() };
         assert!(is_lied_to(keys, faults).is_some(), "{keys:?}: what comes late was not noticed");
     }
+}
+
+/// What there is of a commit whose gateway has reached the anchor's leaseholder alone, and died.
+fn left_by_half_a_commit(faults: Faults) -> usize {
+    let cluster = Cluster::new(0, DbConfig { faults, ..DbConfig::default() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, far) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
+        cluster.network.set_link(id(gateway), id(far), Link { lost_per_mille: 1_000, ..Link::default() });
+        let db = cluster.db(gateway).expect("it runs");
+        cluster.spawn(gateway, async move { drop(put_blindly(db, &KEYS[1..]).await) });
+        cluster.sleep_ms(50).await;
+        cluster.crash(gateway);
+        cluster.sleep_ms(3_000).await;
+        get_all_again(&cluster.db(far).expect("it runs")).await.iter().flatten().count()
+    })
+}
+
+#[test]
+fn a_staging_record_without_all_its_intents_commits_nothing() {
+    assert_eq!(left_by_half_a_commit(Faults::default()), 0);
     let faults = Faults { commit_unasked: true, ..Faults::default() };
-    assert!(is_lied_to(late_intent, faults).is_some(), "a verdict without a look was not noticed");
+    assert_eq!(left_by_half_a_commit(faults), 1, "a verdict without a look was not noticed");
 }
 
 #[test]
