@@ -1206,6 +1206,10 @@ impl Txn {
             let drawn = self.draw_here().await?;
             if let Some(here) = self.participant.here() {
                 here.leaseholder.lease()?;
+                if self.draws_at_all() {
+                    // It may be read first in a crew that a later leaseholder has split apart.
+                    here.leaseholder.confirm_read(drawn, &self.options.cancel).await?;
+                }
                 here.leaseholder.expect(self.db.node, self.expected)?;
             }
             self.drew_snapshot(drawn);

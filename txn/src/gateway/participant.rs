@@ -49,6 +49,8 @@ pub(crate) struct Asking<'a> {
     pub(crate) expected: Option<Watch>,
     /// It searches for rows to lock ([`crate::leaseholder::search`]).
     pub(crate) searches: bool,
+    /// Its snapshot has to lie above the clocks of all leaseholders ([`super::sides`]).
+    pub(crate) draws_at_all: bool,
 }
 
 impl<'a> Asking<'a> {
@@ -81,6 +83,7 @@ impl Txn {
             seq: self.read_seq,
             expected: self.expected.map(|planned| self.db.expected_at(self.captain, planned)),
             searches: self.passes_over(),
+            draws_at_all: self.draws_at_all(),
         };
         Parts {
             participant: &mut self.participant,

@@ -89,6 +89,10 @@ pub struct Reply {
     pub lease: u64,
     /// What others have committed into the watched span.
     pub watch: Watch,
+    /// [`Answer::lacks_keys`].
+    pub lacks_keys: bool,
+    /// [`Answer::since`].
+    pub since: Timestamp,
     /// How it went; never a failure, nor a request that was not executed.
     pub outcome: Outcome,
 }
@@ -558,7 +562,8 @@ impl RemoteLeaseholder {
         if watch.lease > before.lease {
             self.store.hear_of_lease(self.captain, watch.lease, node);
         }
-        Ok(Reply { lease: answer.lease, watch, outcome: answer.outcome.ok_or_else(malformed)? })
+        let (lacks_keys, since) = (answer.lacks_keys, Timestamp(answer.since));
+        Ok(Reply { lease: answer.lease, watch, lacks_keys, since, outcome: answer.outcome.ok_or_else(malformed)? })
     }
 
     /// This gateway was taken for dead: it goes on as a new one.

@@ -12,6 +12,8 @@
 //! - The other levels cannot move a snapshot that was read at, and draw it above the clocks of all; but for a statement of READ COMMITTED on one row.
 //! - What was planned without locks has it drawn under the watch of whoever draws it ([`super::catalog`]).
 //!
+//! None of this rests on what the gateway has heard of crews: each answer says whether the leaseholder lacks keys, and since when it has its own ([`super::there`]).
+//!
 //! So transactions are serializable, and real time is kept between those that share a key or a gateway: between others nothing says
 //! who came first.
 
@@ -152,6 +154,7 @@ impl Txn {
             seq: self.read_seq,
             expected: None,
             searches: false,
+            draws_at_all: self.draws_at_all(),
         };
         let present = AnySide {
             captain: self.captain,

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -214,7 +215,8 @@ impl There {
         if asking.options.as_of.is_some()
             && let Some(outcome) = self.link().read_here(&body)?
         {
-            return Ok(Reply { lease: 0, watch: Watch::default(), outcome });
+            let (watch, since) = (Watch::default(), Timestamp::ZERO);
+            return Ok(Reply { lease: 0, watch, lacks_keys: false, since, outcome });
         }
         let txn = (self.flushes > 0).then(|| self.session.reference());
         let expected = asking.expected.filter(|_| draws);
@@ -225,7 +227,9 @@ impl There {
 
     /// Has the leaseholder draw a snapshot.
     pub(crate) async fn draw(&mut self, asking: &Asking<'_>) -> Result<Timestamp, TxnError> {
-        match self.look(asking, Body::Draw(Draw {}), true).await?.outcome {
+        let reply = self.look(asking, Body::Draw(Draw {}), true).await?;
+        check_snapshot(asking, Timestamp::ZERO, &reply)?;
+        match reply.outcome {
             Outcome::Drawn(drawn) => Ok(Timestamp(drawn)),
             _ => Err(malformed()),
         }
@@ -270,6 +274,7 @@ impl There {
         let (own, searches) = (self.own_view(asking, asking.seq), asking.searches);
         let points = Points { keys: keys.clone(), read_ts: at.0, own, searches };
         let reply = self.look(asking, Body::Points(points), at.is_zero()).await?;
+        check_snapshot(asking, at, &reply)?;
         self.take_points(asking, keys, reply, at).map(|_| ())
     }
 
@@ -371,6 +376,7 @@ impl There {
                     if may_go_on_alone && near.is_none() { self.link().look_near(&chunk.span) } else { None };
                 chunk.goes_on_alone = looked.is_some();
                 let reply = self.look(asking, Body::Chunk(chunk), at.is_zero()).await?;
+                check_snapshot(asking, at, &reply)?;
                 let Outcome::Rows(mut rows) = reply.outcome else { return Err(malformed()) };
                 let needed = std::mem::take(&mut rows.applied);
                 if let Some(looked) = looked.filter(|_| !needed.is_empty()) {
@@ -410,8 +416,10 @@ impl There {
         let read = reads.map(|LockingRead { at, may_move }| ReadLocked { read_ts: at.0, own, may_move });
         let body = Body::Lock(Lock { key: key.clone(), strength: strength.number(), read });
         let reply = self.step(asking, locks, body).await?;
-        if reads.is_none() {
-            return Ok(Timestamp::ZERO);
+        let Some(LockingRead { at, .. }) = reads else { return Ok(Timestamp::ZERO) };
+        // What is read under a lock is the newest, whatever the snapshot.
+        if at.is_zero() {
+            check_snapshot(asking, at, &reply)?;
         }
         let Outcome::Locked(locked) = reply.outcome else { return Err(malformed()) };
         let read_ts = Timestamp(locked.read_ts);
@@ -802,6 +810,22 @@ impl There {
         (self.rows, self.locked, self.later) = (None, None, None);
         self.points.1.clear();
     }
+}
+
+/// Fails where a snapshot may lack what another crew has acknowledged, of which the gateway need not have heard ([`super::sides`]): the one that
+/// was read `at`, or for zero the one that was drawn.
+fn check_snapshot(asking: &Asking<'_>, at: Timestamp, reply: &Reply) -> Result<(), TxnError> {
+    if !asking.draws_at_all {
+        // Its keys may have been elsewhere when it was drawn. The statement runs again, with one that has moved past that.
+        let may_miss = !at.is_zero() && at <= reply.since && asking.options.as_of.is_none();
+        return if may_miss { Err(changed_leaseholder()) } else { Ok(()) };
+    }
+    if at.is_zero() && reply.lacks_keys {
+        // It was taken for the only one. The next snapshot is drawn over all keys.
+        asking.db.is_apart.store(true, Ordering::SeqCst);
+        return Err(changed_leaseholder());
+    }
+    Ok(())
 }
 
 /// Those of some locks that are not held yet.

@@ -129,6 +129,8 @@ pub struct Leaseholder {
     pub(crate) lease: Lease,
     /// The crew's; none: all.
     keys: Option<Keys>,
+    /// When the last of them came from another crew; zero: none has.
+    since: Timestamp,
     /// Commits over several crews.
     pub prepared: AllPrepared,
     /// No transaction may begin to lay intents: a range is about to be split apart.
@@ -171,7 +173,9 @@ impl Leaseholder {
     /// Begins under `lease`, which is the captain's.
     pub fn new(db: &Arc<Db>, captain: RangeId, lease: Lease) -> Leaseholder {
         let (store, config) = (Arc::clone(db.store()), &db.config);
-        let keys = if store.is_split() { Keys::of(&store.ranges(), captain, &config.objects) } else { None };
+        let ranges = store.ranges();
+        let keys = if store.is_split() { Keys::of(&ranges, captain, &config.objects) } else { None };
+        let since = ranges.iter().filter(|range| range.captain() == captain).map(|range| range.since).max();
         let thresholds = store.thresholds();
         let floor = lease.start.max(thresholds.tombstone).max(thresholds.gc);
         let slots = Arc::new(Slots::default());
@@ -196,6 +200,7 @@ impl Leaseholder {
             captain,
             lease,
             keys,
+            since: Timestamp(since.unwrap_or(0)),
             prepared: AllPrepared::default(),
             holds_intents_off: AtomicBool::new(false),
             gives_away: tokio::sync::Mutex::default(),

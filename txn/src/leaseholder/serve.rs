@@ -106,6 +106,8 @@ impl Leaseholder {
             lease: if is_heard { self.lease.sequence } else { 0 },
             gc_threshold: self.gc_threshold().0,
             watch_count: self.watched.watch(node).count,
+            lacks_keys: self.keys.is_some(),
+            since: self.since.0,
             outcome: Some(outcome.unwrap_or_else(|error| Outcome::Failed(error.into()))),
         };
         answer.encode_to_vec().into()

@@ -874,6 +874,12 @@ pub struct Answer {
     /// The count of the gateway's [`WatchRef`] under that lease.
     #[prost(uint64, tag = "5")]
     pub watch_count: u64,
+    /// There are other crews: a snapshot that was drawn here may lie below what they have acknowledged.
+    #[prost(bool, tag = "6")]
+    pub lacks_keys: bool,
+    /// Other crews have served nothing above it of the keys that are here now; zero: nothing at all.
+    #[prost(fixed64, tag = "7")]
+    pub since: u64,
     /// How it went.
     #[prost(
         oneof = "Outcome",

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::seam::NodeId;
+use cairn_kv::sim::Link;
 use cairn_raft::command::ReplicaRole;
 use cairn_txn::{CancelToken, Db, DbConfig, Isolation, TxnError, TxnOptions};
 
-use super::cluster::{Cluster, MOST_OFF_MICROS, id};
+use super::cluster::{Cluster, MOST_OFF_MICROS, id, is_retried};
 use super::{bytes, gap, open_loop, put, put_again};
 
 /// A key of each crew, and the nodes that have it. The first crew has the keys from "w" on, too.
@@ -182,6 +183,91 @@ fn a_gateway_that_has_missed_the_birth_of_a_crew_sees_what_was_committed_there()
             assert_eq!(found.expect("read"), [None, Some(bytes("new"))], "{isolation:?}");
         });
     }
+}
+
+/// While a gateway hears nothing, the key "t" gets a crew of its own, whose clock is ahead, and a value. Then the gateway reads another key,
+/// and that one: when it has heard of the crew, or when that has ended without its hearing of it. What it finds, or that it has to begin anew.
+fn read_behind_a_missed_crew(isolation: Isolation, knows_another: bool, ends: bool) -> Result<Option<Bytes>, TxnError> {
+    const GATEWAY: usize = 3;
+    let cluster = five(0);
+    cluster.run(async {
+        let first = cluster.up().await;
+        let (other, db) = ((first + 1) % 3, cluster.db(GATEWAY).expect("it runs"));
+        if knows_another {
+            cluster.split_apart(&bytes("x"), first).await;
+        }
+        // It knows whom to ask: a refusal would bring it another node's clock.
+        cluster.sleep_ms(300).await;
+        get_all(Arc::clone(&db), isolation, &["a"]).await.expect("read");
+        cluster.sleep_ms(1_200).await;
+        cluster.isolate(GATEWAY);
+        cluster.split_apart(&bytes("m"), other).await;
+        cluster.sleep_ms(3_000).await;
+        // The first crew does not hear of its clock.
+        cluster.network.set_link(id(other), id(first), Link { cut: true, ..Link::default() });
+        cluster.set_ahead(other, MOST_OFF_MICROS);
+        at(&cluster, other, |db| async move { put(&db, "t", "new").await }).await.expect("written");
+        cluster.network.heal();
+        assert_eq!(db.store().known().captains().len(), 1 + usize::from(knows_another));
+        let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
+        if txn.get(b"a").await.is_err() {
+            txn.restart_statement().await.expect("nothing was read");
+            txn.get(b"a").await.expect("once is enough");
+        }
+        if ends {
+            cluster.isolate(GATEWAY);
+            at(&cluster, first, |db| async move { db.merge(&bytes("m")).await }).await.expect("merged");
+            cluster.sleep_ms(3_000).await;
+            cluster.network.heal();
+        } else {
+            db.survey().await;
+        }
+        txn.get(b"t").await
+    })
+}
+
+#[test]
+fn a_gateway_that_has_missed_the_first_crew_to_be_split_apart_reads_nothing_stale() {
+    for isolation in LEVELS {
+        let found = read_behind_a_missed_crew(isolation, false, false);
+        assert_eq!(found.expect("read"), Some(bytes("new")), "{isolation:?}");
+    }
+}
+
+#[test]
+fn a_gateway_that_never_hears_of_a_crew_which_comes_and_goes_reads_nothing_stale() {
+    for isolation in LEVELS {
+        for knows_another in [false, true] {
+            let found = read_behind_a_missed_crew(isolation, knows_another, true);
+            let is_new = matches!(&found, Ok(Some(value)) if value == "new");
+            assert!(is_new || is_retried(&found), "{isolation:?}, {knows_another}: {found:?}");
+        }
+    }
+}
+
+#[test]
+fn a_leaseholder_that_has_missed_its_own_end_draws_no_stale_snapshot() {
+    let cluster = Cluster::new(0, DbConfig::default());
+    cluster.run(async {
+        let old = cluster.up().await;
+        let (next, db) = ((old + 1) % 3, cluster.db(old).expect("it runs"));
+        let mut txn = db.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() });
+        cluster.isolate(old);
+        while (0..3).all(|node| node == old || !cluster.db(node).expect("it runs").has_lease()) {
+            cluster.sleep_ms(1).await;
+        }
+        let leader = if cluster.db(next).expect("it runs").has_lease() { next } else { (old + 2) % 3 };
+        at(&cluster, leader, |db| async move { db.split_apart(&bytes("m")).await }).await.expect("split");
+        cluster.sleep_ms(50).await;
+        cluster.set_ahead(leader, MOST_OFF_MICROS);
+        at(&cluster, leader, |db| async move { put(&db, "t", "new").await }).await.expect("written");
+        assert!(db.has_lease(), "it has not noticed yet");
+        cluster.network.heal();
+        if txn.read_ts().await.is_ok() {
+            cluster.sleep_ms(1_000).await;
+            assert_eq!(txn.get(b"t").await.expect("read"), Some(bytes("new")));
+        }
+    });
 }
 
 #[test]
