@@ -294,6 +294,8 @@ fn misses_what_was_acknowledged(seed: u64, faults: Faults) -> bool {
         lead_apart(&cluster).await;
         let (reader, writer) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
         cluster.set_ahead(writer, MOST_OFF_MICROS);
+        // Else the entry itself mostly brings that clock before the reader begins.
+        cluster.network.set_link(id(writer), id(reader), delayed(10));
         let (writes, reads) = (cluster.db(writer).expect("it runs"), cluster.db(reader).expect("it runs"));
         for number in 0..20 {
             let (writes, reads, value) =
