@@ -141,7 +141,7 @@ pub struct Mark {
 /// The keys that a captain's last lease stands for.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Roll {
-    /// Ascending; none where no range of the crew has ever changed it.
+    /// Ascending; none where the crew has all keys, and no range of it has ever changed it. Earlier builds asked only for the latter.
     #[prost(message, repeated, tag = "1")]
     pub spans: Vec<RollSpan>,
     /// The sequence of the last lease that stood for keys which the one before did not.

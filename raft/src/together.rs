@@ -8,7 +8,7 @@
 //!   else can have committed anything since.
 //! - It needs no replicas of other crews. That it lacks none of its own it knows by what it has heard of the other keys ([`crate::known`]): a
 //!   descriptor that gives one to another crew is true, or older than the key's coming to this one, and then the captain's roll tells
-//!   ([`crate::command::Roll`]).
+//!   ([`Roll`]). That tells, too, of keys that have left, where nobody is there to say whose they are.
 //! - Commands for any of them are proposed only by a store that has the captain's lease, and is supported in it. So nothing
 //!   changes anywhere in the crew from when that is lost until somebody has all leases. What was proposed before is void then by
 //!   the ranges' own leases (R7); in a range that the same store has led all the while it has been applied: that is waited for.
@@ -43,7 +43,7 @@ use cairn_kv::thresholds::Thresholds;
 use cairn_kv::{Result, Timestamp};
 
 use crate::RangeId;
-use crate::command::RangeDescriptor;
+use crate::command::{RangeDescriptor, Roll};
 use crate::driver::Core;
 use crate::liveness::{Now, Terms};
 use crate::membership::will_vote;
@@ -59,13 +59,14 @@ fn is_there(terms: &Terms, store: NodeId, now: Now) -> bool {
     terms.got(store).is_some_and(|got| got.until > now.hlc)
 }
 
-/// Whether all keys that are known here as a crew's have a replica here, which is up to date.
-fn has_crew(inner: &Inner, captain: RangeId) -> bool {
+/// Whether all keys that are known here as a crew's have a replica here, which is up to date, unless its captain's `roll` knows better.
+fn has_crew(inner: &Inner, captain: RangeId, roll: Option<&Roll>) -> bool {
     let (known, here) = (inner.known(), inner.ranges());
     let is_here = |range: &Arc<RangeDescriptor>| {
         here.find(&range.start).is_some_and(|replica| replica.generation == range.generation)
     };
-    known.iter().filter(|range| range.captain() == captain).all(is_here)
+    let has_left = |range: &RangeDescriptor| roll.is_some_and(|roll| roll.refutes(range));
+    known.iter().filter(|range| range.captain() == captain).all(|range| is_here(range) || has_left(range))
         && (known.have_rolls() || here.are_whole())
 }
 
@@ -180,11 +181,15 @@ impl Core {
             replica.lease().is_some() && replica.is_at_rest() && is_supported(inner, replica, start)
         };
         let mut others = self.crew(captain).filter(|replica| !replica.is_captain());
-        let roll = self.replicas.get(&captain).and_then(|first| first.descriptor().roll.as_ref());
-        let roll = roll.filter(|_| !inner.config.faults.ignore_roll);
+        let roll = self.roll_of(captain).filter(|_| !inner.config.faults.ignore_roll);
         others.all(is_held)
-            && has_crew(inner, captain)
+            && has_crew(inner, captain, roll)
             && roll.is_none_or(|roll| roll.is_known_by(&inner.known()))
+    }
+
+    /// The keys that a captain's last lease stands for, as far as its replica here has come.
+    fn roll_of(&self, captain: RangeId) -> Option<&Roll> {
+        self.replicas.get(&captain)?.descriptor().roll.as_ref()
     }
 
     /// The replicas here of a crew.
@@ -229,7 +234,7 @@ impl Core {
         let leader = self.leader_of(captain);
         if leader == Some(inner.identity.store) {
             let has_lease = self.replicas.get(&captain).is_some_and(|first| first.lease().is_some());
-            if !has_lease && !has_crew(inner, captain) {
+            if !has_lease && !has_crew(inner, captain, self.roll_of(captain)) {
                 self.give_captain_to_any(inner, at, terms, now);
                 return false;
             }

@@ -13,7 +13,7 @@
 //! **No lease lacks what the one before it had**, unless that has left. The logs of two ranges are in no order to one another: who leads the captain
 //! next may not have heard that a range has joined. He would serve the others without the records there, and could write to one that it is
 //! about to take in. So a [`Roll`] of the crew's keys stands in the captain's log before the first lease that stands for them, and no lease is taken
-//! by who has older descriptors than it names.
+//! by who has older descriptors than it names. It also tells which keys have left: who has heard nothing of them, as after all nodes were down, takes the lease all the same.
 //!
 //! **No range is left without a captain.** Who has one join gives up the lease of the crew that it joins, too. So under a lease nothing new sets
 //! out for its crew, and what has before is in no other crew's lease any more. Once the leaseholder has heard from all other crews that they
@@ -60,6 +60,14 @@ impl Roll {
         })
     }
 
+    /// Whether a descriptor that gives keys to its crew is out of date: it is of keys that have never changed their crew, and they are not listed.
+    pub(crate) fn refutes(&self, range: &RangeDescriptor) -> bool {
+        let overlaps = |span: &RollSpan| {
+            in_span(&range.start, &span.start, &span.end) || in_span(&span.start, &range.start, &range.end)
+        };
+        range.since == 0 && !self.spans.is_empty() && !self.spans.iter().any(overlaps)
+    }
+
     /// The one that follows on it for the lease `sequence`, which stands for these ranges, ascending.
     fn next<'a>(&self, crew: impl Iterator<Item = &'a RangeDescriptor>, sequence: u64) -> Roll {
         let mut next = Roll { spans: Vec::new(), grown_in: self.grown_in };
@@ -80,7 +88,7 @@ impl Roll {
                 }),
             }
         }
-        if next.spans.iter().all(|span| span.since == 0) {
+        if next.spans == [RollSpan::default()] {
             next.spans.clear();
         }
         next

@@ -271,6 +271,40 @@ fn a_leaseholder_that_has_missed_its_own_end_draws_no_stale_snapshot() {
 }
 
 #[test]
+fn a_crew_whose_nodes_stay_down_stops_no_other_after_all_were() {
+    let cluster = five(0);
+    cluster.run(async {
+        seat_all(&cluster).await;
+        let write_all = |db| put_all(db, Isolation::Serializable, "1".into());
+        at(&cluster, 0, write_all).await.expect("written");
+        cluster.sleep_ms(500).await;
+        for node in 0..5 {
+            at(&cluster, node, |db| async move { db.store().flush().await }).await.expect("flushes");
+            cluster.crash(node);
+        }
+        for node in 0..2 {
+            cluster.start(node).await;
+        }
+        for key in ["a", "t", "x"] {
+            cluster.server_of(key.as_bytes(), 3_000).await;
+        }
+        for node in 0..2 {
+            let found = at(&cluster, node, |db| get_all(db, Isolation::Serializable, &["a", "t", "x"])).await;
+            assert_eq!(found.expect("read"), vec![Some(bytes("1")); 3]);
+            at(&cluster, node, |db| async move { put(&db, "b", "2").await }).await.expect("written");
+            let lost = at(&cluster, node, |db| get_all(db, Isolation::Serializable, &["k"])).await;
+            assert!(lost.is_err(), "{lost:?}");
+        }
+        for node in 2..5 {
+            cluster.start(node).await;
+        }
+        cluster.sleep_ms(2_000).await;
+        let found = at(&cluster, 0, |db| get_all(db, Isolation::RepeatableRead, &["b", "k"])).await;
+        assert_eq!(found.expect("read"), [Some(bytes("2")), Some(bytes("1"))]);
+    });
+}
+
+#[test]
 fn ranges_are_split_and_leases_moved_from_a_node_that_has_none_of_them() {
     let cluster = five(0);
     cluster.run(async {
