@@ -212,6 +212,8 @@ pub(crate) struct Core {
     pub(crate) markers: BTreeMap<RangeId, Marker>,
     /// Replicas that are none any more.
     pub(crate) removals: Vec<RangeId>,
+    /// Those of them that wait for a flush, and hear nothing meanwhile.
+    pub(crate) leaving: BTreeSet<RangeId>,
     /// Leaders' words that a snapshot is staged here.
     pub(crate) installs: Vec<(RangeId, Received)>,
     /// In recovery: logs of ranges that were made by splits which are to be applied again. At any time: empty ones, with the votes
@@ -540,6 +542,7 @@ impl Core {
             parents: Vec::new(),
             markers,
             removals,
+            leaving: BTreeSet::new(),
             installs: Vec::new(),
             unborn,
             removed,
@@ -597,6 +600,7 @@ impl Core {
                 Work::Truncate { points: of_flush, ended, reply } => {
                     points.extend(of_flush);
                     truncations.ended.extend(ended);
+                    self.removals.extend(&self.leaving);
                     self.waiting.push(reply);
                 }
                 Work::Change { range, change, reply } => {

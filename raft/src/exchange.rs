@@ -42,7 +42,7 @@ impl Core {
     fn take_message(&mut self, inner: &Inner, (terms, now): (&Terms, Now), early: Early) -> Result<()> {
         let Early { from, incarnation, sent, .. } = &early;
         let (from, range) = (*from, sent.range);
-        if self.is_ending(range) {
+        if self.is_ending(range) || self.leaving.contains(&range) {
             return Ok(());
         }
         if sent.asks != 0 || sent.removed != 0 {

@@ -105,6 +105,13 @@ impl Inner {
         }
     }
 
+    /// Starts a flush of all that is written by now, behind one that may be under way.
+    pub(crate) fn flush_anew_in_background(&self) {
+        let inner = self.shared();
+        // A failure has stopped the store already.
+        self.env.runtime.spawn("flush", Box::pin(async move { drop(inner.flush_and_truncate().await) }));
+    }
+
     /// Waits while memtables are so large that flushes do not keep up with what is written in bulk.
     pub(crate) async fn make_room(self: &Arc<Self>) -> Result<(), StoreError> {
         let limit = MEMTABLES_WHILE_FLUSHING * self.config.flush_memtable_bytes;

@@ -353,6 +353,36 @@ fn a_crash_at_each_step_of_a_removal_is_recovered_from() {
     }
 }
 
+/// Removes a range's replica from a node, which leaves its votes to the two others.
+async fn take_from(world: &World, leader: usize, key: &str, node: usize) {
+    let store = world.store(leader).expect("it runs");
+    let range = store.ranges().find(key.as_bytes()).expect("it is here").range;
+    let others: Vec<u64> = world.ids.iter().copied().filter(|id| *id != world.ids[node]).collect();
+    store.change_voters(range, &others).await.expect("it leads");
+    store.remove_replica(range, world.ids[node]).await.expect("it leads");
+}
+
+#[test]
+fn other_ranges_go_on_while_a_removal_waits_for_a_flush() {
+    let world = World::new(1, Faults::default());
+    world.run(async {
+        let leader = world.up().await;
+        let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        assert!(world.split_apart(leader, &["p"]).await);
+        world.sleep(300).await;
+        world.stalls[off].flushes.shut();
+        take_from(&world, leader, "p", off).await;
+        world.sleep(100).await;
+        // Nothing is committed without that store now.
+        world.isolate(third);
+        world.write(leader, "1").await;
+        assert_eq!(ranges(&world, off).len(), 2, "it is not remembered for good yet");
+        world.stalls[off].flushes.open();
+        world.sleep(100).await;
+        assert_eq!(ranges(&world, off).len(), 1);
+    });
+}
+
 /// A store has missed a split, and of the other two one dies before anything is committed in the new range.
 #[test]
 fn a_range_that_has_applied_nothing_is_sent_as_it_is() {

@@ -28,9 +28,19 @@ impl Core {
         let removals = std::mem::take(&mut self.removals);
         let installs = std::mem::take(&mut self.installs);
         let any = !removals.is_empty() || !installs.is_empty();
-        self.remember_removals(inner, &removals).await?;
+        let mut unflushed = Vec::new();
         for range in removals {
-            self.remove(inner, range).await?;
+            if self.is_remembered(inner, range)? {
+                self.leaving.remove(&range);
+                self.remove(inner, range).await?;
+            } else {
+                self.leaving.insert(range);
+                unflushed.push(range);
+            }
+        }
+        // The other ranges go on meanwhile. These are looked at again behind each flush.
+        if self.remember_removals(inner, &unflushed)? {
+            inner.flush_anew_in_background();
         }
         for (range, received) in installs {
             self.install(inner, range, received).await?;
@@ -90,7 +100,9 @@ impl Core {
             }
             return Ok(());
         }
-        self.remember_removals(inner, &over).await?;
+        if self.remember_removals(inner, &over)? {
+            flush_engine(&*inner.env.runtime, &inner.engine).await?;
+        }
         let mut removed = Vec::with_capacity(over.len());
         for taken_in in over {
             removed.push((taken_in, self.begin_removal(inner, taken_in)));
@@ -183,22 +195,26 @@ impl Core {
         self.end_removal(inner, range, marker)
     }
 
-    /// Flushes what is remembered of those of some replicas that are here, and are about to go. Once for all: no range goes on meanwhile.
-    async fn remember_removals(&mut self, inner: &Inner, ranges: &[RangeId]) -> Result<()> {
-        if !ranges.iter().any(|range| self.replicas.contains_key(range)) {
-            return Ok(());
-        }
+    /// Writes what is remembered of some replicas that are here, and are about to go. False if there are none.
+    fn remember_removals(&mut self, inner: &Inner, ranges: &[RangeId]) -> Result<bool> {
         let mut batch = WriteBatch::default();
         for &range in ranges {
-            let Some(replica) = self.replicas.get(&range) else { continue };
-            let descriptor = (**replica.descriptor()).clone();
-            let removed = RemovedReplica { replica: replica.id(), descriptor };
+            let removed = as_removed(&self.replicas[&range]);
             batch.put(Cf::Local, local_keys::removed_replica(range), removed.encode_to_vec());
             self.removed.insert(range, removed);
         }
-        inner.engine.write(&batch)?;
-        // With that go their bounds, which recovery needs behind the markers.
-        flush_engine(&*inner.env.runtime, &inner.engine).await
+        if !ranges.is_empty() {
+            inner.engine.write(&batch)?;
+        }
+        Ok(!ranges.is_empty())
+    }
+
+    /// Whether that is flushed of a replica as it is, if it is here. With it went its bounds, which recovery needs behind the marker.
+    fn is_remembered(&self, inner: &Inner, range: RangeId) -> Result<bool> {
+        let Some(replica) = self.replicas.get(&range) else { return Ok(true) };
+        let mut flushed = Vec::new();
+        let is_there = inner.engine.get_flushed(Cf::Local, &local_keys::removed_replica(range), &mut flushed)?;
+        Ok(is_there && flushed == as_removed(replica).encode_to_vec() && self.has_flushed_bounds(inner, range)?)
     }
 
     /// What comes before the marker of a removal that is remembered is in the log. The marker is returned.
@@ -221,6 +237,7 @@ impl Core {
             discard_one(&*inner.engine, range, snapshot)?;
         }
         let mut replica = self.replicas.remove(&range).expect("it is there");
+        self.leaving.remove(&range);
         self.gives_keys_up();
         self.leadership_changed(inner, range);
         inner.pasts.exchange(range);
@@ -253,6 +270,11 @@ impl Core {
         }
         Ok(())
     }
+}
+
+/// What a store remembers of a replica that goes.
+fn as_removed(replica: &Replica) -> RemovedReplica {
+    RemovedReplica { replica: replica.id(), descriptor: (**replica.descriptor()).clone() }
 }
 
 /// Removes from the engine what lies between the store's ranges.

@@ -33,7 +33,7 @@
 //! once, or where a crash comes between when the store opens ([`install::clear_gaps`]); a snapshot of that part replaces it, too.
 //!
 //! A replica that is removed goes the same way without tables: a flush with what is remembered of it ([`crate::absent`]), a marker, the removal of its spans from the engine, a
-//! flush, the end of the marker. Recovery removes the spans again while there is a marker.
+//! flush, the end of the marker. Recovery removes the spans again while there is a marker. The driver waits for neither flush.
 
 mod install;
 mod send;

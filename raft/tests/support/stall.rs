@@ -17,6 +17,8 @@ pub struct Stalls {
     pub process: Gate,
     /// The syncs of its files.
     pub disk: Gate,
+    /// The flushes of its engine.
+    pub flushes: Gate,
     /// Each sync takes up to so many milliseconds longer, and a third of that at least.
     pub slowness: Arc<AtomicU64>,
 }
@@ -27,7 +29,7 @@ impl Stalls {
         let (runtime, rng) = (Arc::clone(&env.runtime), Arc::clone(&env.rng));
         let syncs =
             Arc::new(Syncs { gate: self.disk.clone(), slowness: Arc::clone(&self.slowness), runtime, rng });
-        let runtime = Arc::new(Stoppable { gate: self.process.clone(), inner: env.runtime });
+        let runtime = Arc::new(Stoppable { gate: self.process.clone(), flushes: self.flushes.clone(), inner: env.runtime });
         let disk = Arc::new(Slow { syncs, inner: env.disk });
         Env { runtime, disk, ..env }
     }
@@ -66,6 +68,7 @@ impl Gate {
 
 struct Stoppable {
     gate: Gate,
+    flushes: Gate,
     inner: Arc<dyn Runtime>,
 }
 
@@ -83,7 +86,11 @@ impl Runtime for Stoppable {
     }
 
     fn blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
-        self.inner.blocking(name, work)
+        if name != "flush" {
+            return self.inner.blocking(name, work);
+        }
+        let inner = Arc::clone(&self.inner);
+        self.flushes.guard(Box::pin(async move { inner.blocking(name, work).await }))
     }
 }
 
