@@ -965,6 +965,40 @@ fn a_store_that_missed_merges_gets_the_whole() {
     }
 }
 
+/// A store hears that one of its ranges was taken in, and that the keys are elsewhere by now, before it has applied the split that makes the
+/// range which takes it in.
+#[test]
+fn a_replica_that_was_taken_in_stays_while_its_neighbour_lags() {
+    let world = World::new(1, Faults::default());
+    world.run(async {
+        let leader = world.up().await;
+        let off = (leader + 1) % 3;
+        assert!(world.split(leader, &["k"]).await);
+        write_all(&world, leader, "1", 1_000).await;
+        world.sleep(200).await;
+        let before = ranges(&world, off);
+        // It still reaches the third store, which tells it of the merge and sends no entries.
+        world.cut(leader, off);
+        world.cut(off, leader);
+        assert!(world.split(leader, &["f"]).await);
+        world.sleep(100).await;
+        assert!(world.merge(leader, "k").await);
+        assert!(world.split(leader, &["k"]).await);
+        world.sleep(100).await;
+        take_from(&world, leader, "k", off).await;
+        let (store, lags) = (world.store(leader).expect("it runs"), world.store(off).expect("it runs"));
+        lags.hear_of_ranges(store.ranges().iter().map(|range| (**range).clone()).collect());
+        // It asks whether it is one after five seconds of silence.
+        world.sleep(7_000).await;
+        assert_eq!(ranges(&world, off), before);
+        world.network.heal();
+        world.sleep(7_000).await;
+        assert_eq!(lags.failure(), None);
+        assert_eq!(ranges(&world, off), ranges(&world, leader)[..2]);
+        assert_eq!(read(&*world.machines[off].engine, "g").as_deref(), Some("1"));
+    });
+}
+
 /// `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` look further.
 #[test]
 fn no_misfortune_among_merges_loses_a_write_or_has_two_serve() {
