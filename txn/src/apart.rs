@@ -251,16 +251,7 @@ impl Leaseholder {
         let members = |captain: RangeId| known.get(captain).map(|range| range.members());
         if members(self.captain) != members(*captain) {
             if *span == Span::default() {
-                *self.joins.lock() = Some((*captain, self.store.env().clock.monotonic_nanos()));
-                // Else the votes that come to its nodes would drive it to others, and so on.
-                let gains = self.db.upgrade().ok_or_else(changed_leaseholder)?.crew(*captain);
-                match gains.target() {
-                    Target::Local(leaseholder) => leaseholder.awaits_another(),
-                    Target::Remote(link) => {
-                        let body = Body::Regroup(Regroup { span: Span::default(), captain: *captain });
-                        link.look(None, body, None, &CancelToken::default()).await?;
-                    }
-                }
+                self.wishes_to_join(*captain).await?;
             }
             return Err(TxnError::Unavailable("the two crews are not on the same nodes yet".into()));
         }
@@ -274,6 +265,21 @@ impl Leaseholder {
             going.retain(|range| *range != self.captain);
         }
         self.gives_keys_away(self.store.regroup(going, lease, *captain)).await
+    }
+
+    /// Has its crew go to the nodes of a captain's, or stay there, for a while ([`Db::joins`]).
+    pub(crate) async fn wishes_to_join(&self, captain: RangeId) -> Result<(), TxnError> {
+        *self.joins.lock() = Some((captain, self.store.env().clock.monotonic_nanos()));
+        // Else the votes that come to its nodes would drive it to others, and so on.
+        let gains = self.db.upgrade().ok_or_else(changed_leaseholder)?.crew(captain);
+        match gains.target() {
+            Target::Local(leaseholder) => leaseholder.awaits_another(),
+            Target::Remote(link) => {
+                let body = Body::Regroup(Regroup { span: Span::default(), captain });
+                link.look(None, body, None, &CancelToken::default()).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Another crew is on its way to the nodes of this one, which stays where it is, unless it is on such a way itself.

@@ -7,9 +7,10 @@
 //!   else clients that sit with the leaseholder would lose more than anybody gains. Only while there are fewer crews than nodes.
 //! - **A large crew** is cut in the middle.
 //!
-//! **A crew ends** that nobody has asked for, or whose table is gone, when nothing is left in it.
+//! **A crew ends** that nobody has asked for, or whose table is gone, when nothing is left in it. One that was made for size also does when it is far smaller than a cut
+//! leaves it: so one is undone that was interrupted before all ranges had followed their captain. It cannot be finished, as the two may be on other nodes by then.
 //!
-//! It comes to rest: what is cut has something in it, and what ends has not.
+//! It comes to rest: what is cut has something in it, and for size a quarter of what is large; what ends has nothing, or an eighth at most.
 //!
 //! **Transactions.** One that has locks on keys that leave cannot go on, as it could behind a lease that moves. So no crew is cut while a transaction has
 //! had locks there for a tenth of a look: those that are hit are short. And none joins another one while anybody has a lock in either.
@@ -37,7 +38,7 @@ use crate::leaseholder::propose::no_timestamp;
 use crate::wire::{Regroup, Span};
 use crate::{CancelToken, TxnError};
 
-/// Looks in a row in which a crew is busy before it is cut.
+/// Looks in a row in which a crew is busy before it is cut; looks of a tenure before a crew is taken for small.
 const SUSTAINED: u32 = 30;
 
 /// With so many crews none comes about by itself: the rest is for who asks.
@@ -88,11 +89,14 @@ pub(super) struct Parting {
     busy: u32,
     /// Commits at the last look, and those of them that came from afar.
     commits: (u64, u64),
+    /// Looks so far.
+    looks: u32,
 }
 
 impl Parting {
     /// A look: since the last one there were so many commits a second.
     pub(super) fn observe(&mut self, sizing: &Sizing, leaseholder: &Leaseholder, per_second: u64) {
+        self.looks = self.looks.saturating_add(1);
         let Reaches { samples, from_afar } = &leaseholder.reaches;
         let now = (samples.commits(), from_afar.load(Ordering::Relaxed));
         let before = std::mem::replace(&mut self.commits, now);
@@ -114,13 +118,18 @@ impl Parting {
             // One outage at a time.
             return Ok(false);
         }
-        if let Some(captain) = heir(leaseholder)? {
+        // Ranges may still be about to follow their captain.
+        let is_small = self.looks >= SUSTAINED && is_small(&chart.sizes(), sizing);
+        if let Some(captain) = heir(leaseholder, is_small)? {
             let (gains, never) = (db.crew(captain), CancelToken::default());
             // Before the lease goes there: while it waited, it would be sent away for balance again and again.
             let is_unlocked = db.lock_table(&gains, &never).await?.is_empty();
             let is_free = |at: &Leaseholder| at.holders.is_empty() && at.locks.list().is_empty();
             if is_unlocked && is_free(leaseholder) && gains.leaseholder().is_none_or(|at| is_free(&at)) {
                 leaseholder.regroup(&Regroup { span: Span::default(), captain }).await?;
+            } else {
+                // Or it would be sent to other nodes for balance, and be copied back at the next moment without locks.
+                leaseholder.wishes_to_join(captain).await?;
             }
             return Ok(true);
         }
@@ -149,18 +158,28 @@ impl Parting {
 }
 
 /// The captain of the crew before a leaseholder's, if that is of no use any more.
-fn heir(leaseholder: &Leaseholder) -> Result<Option<RangeId>, TxnError> {
+fn heir(leaseholder: &Leaseholder, is_small: bool) -> Result<Option<RangeId>, TxnError> {
     let ranges = leaseholder.store.known();
     let captain = leaseholder.store.descriptor(leaseholder.captain);
     let Some(captain) = captain.filter(|captain| captain.boundary() != Boundary::Asked) else {
         return Ok(None);
     };
+    let heir = ranges.before(&captain.start).map(|before| before.captain());
+    if is_small && captain.boundary() == Boundary::Size {
+        return Ok(heir);
+    }
     for (start, end) in leaseholder.store.ranges().of_crew(captain.range) {
         if has_anything(leaseholder.engine(), &start, &end)? {
             return Ok(None);
         }
     }
-    Ok(ranges.before(&captain.start).map(|before| before.captain()))
+    Ok(heir)
+}
+
+/// Whether some ranges have an eighth of a large crew at most. Sizes may be guesses: each is taken to be full.
+fn is_small(sizes: &[(&RangeDescriptor, u64)], sizing: &Sizing) -> bool {
+    let most = sizes.iter().map(|(_, bytes)| sizing.max_bytes.max(*bytes)).fold(0, u64::saturating_add);
+    most <= sizing.crew_bytes / 8
 }
 
 /// Whether some transaction has intents, or locks for longer than a moment.

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use cairn_kv::seam::Clock;
 use cairn_kv::sim::SimRng;
+use cairn_raft::Boundary;
+use cairn_raft::store::FIRST_RANGE;
 use cairn_txn::{CancelToken, Db, DbConfig, Faults, LockStrength, Sizing, TxnError, TxnOptions};
 
 use super::client::{key, seeds};
@@ -91,7 +93,7 @@ fn a_crew_that_was_left_half_made_is_finished_by_who_asks_again() {
         let leader = cluster.up().await;
         let db = cluster.db(leader).expect("it runs");
         db.split(&bytes("x")).await.expect("split");
-        db.store().split_for(&bytes("m"), cairn_raft::Boundary::Size).await.expect("split");
+        db.store().split_for(&bytes("m"), Boundary::Size).await.expect("split");
         cluster.split_apart(&bytes("f"), leader).await;
         assert_eq!(bounds(&cluster, leader), ["f", "m"]);
         lead_apart(&cluster, leader, "f", "x").await;
@@ -171,13 +173,38 @@ fn a_crew_ends_behind_its_table_once_nobody_has_a_lock() {
             db.clear_spans(&[(bytes("m"), bytes("n"))]).await
         };
         done(&cluster, first, drop_table).await;
-        cluster.sleep_ms(150 * LOOK_MS).await;
-        assert_eq!(bounds(&cluster, first), ["m0", "n", "p0", "q"]);
+        let empty = db.store().ranges().find(b"m0").expect("it is here").range;
+        for _ in 0..5 {
+            cluster.sleep_ms(50 * LOOK_MS).await;
+            assert_eq!(bounds(&cluster, first), ["m0", "n", "p0", "q"]);
+            let joins = cluster.db(other).expect("it runs").joins(empty);
+            assert_eq!(joins, Some(FIRST_RANGE), "it waits on that one's nodes, and does not come and go");
+        }
         txn.put(bytes("a"), bytes("1")).await.expect("it has the lock");
         txn.commit().await.expect("it was waited for");
         cluster.sleep_ms(20 * LOOK_MS).await;
         assert_eq!(bounds(&cluster, first), ["p0", "q"], "what was asked for stays, though it is empty");
         assert_eq!(db.store().ranges().firsts(), ["", "n", "p0", "q"].map(bytes));
+    });
+}
+
+#[test]
+fn a_cut_that_was_left_half_made_is_undone() {
+    let cluster = Cluster::new(1, config(Sizing::default()));
+    cluster.run(async {
+        let node = cluster.up().await;
+        let db = cluster.db(node).expect("it runs");
+        cluster.on(node, write(Arc::clone(&db), rows('m', 10), Some("1"))).await.expect("it runs");
+        // As a large crew begins it: the ranges behind the captain were to follow.
+        let (store, at) = (db.store(), bytes("m0003"));
+        store.split_for(&bytes("m0006"), Boundary::Size).await.expect("split");
+        store.split_apart(&at, Boundary::Size, store.lease(FIRST_RANGE).expect("it leads")).await.expect("split");
+        cluster.sleep_ms(20 * LOOK_MS).await;
+        assert_eq!(bounds(&cluster, node), ["m0003", "m0006"], "they may still come");
+        cluster.sleep_ms(30 * LOOK_MS).await;
+        assert_eq!(bounds(&cluster, node), [""; 0]);
+        let found = done(&cluster, node, |db| async move { get(&db, "m0004").await }).await;
+        assert_eq!(found, Some(bytes("1")));
     });
 }
 
