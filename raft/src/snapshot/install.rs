@@ -213,8 +213,11 @@ impl Core {
     fn is_remembered(&self, inner: &Inner, range: RangeId) -> Result<bool> {
         let Some(replica) = self.replicas.get(&range) else { return Ok(true) };
         let mut flushed = Vec::new();
-        let is_there = inner.engine.get_flushed(Cf::Local, &local_keys::removed_replica(range), &mut flushed)?;
-        Ok(is_there && flushed == as_removed(replica).encode_to_vec() && self.has_flushed_bounds(inner, range)?)
+        let is_there =
+            inner.engine.get_flushed(Cf::Local, &local_keys::removed_replica(range), &mut flushed)?;
+        Ok(is_there
+            && flushed == as_removed(replica).encode_to_vec()
+            && self.has_flushed_bounds(inner, range)?)
     }
 
     /// What comes before the marker of a removal that is remembered is in the log. The marker is returned.

@@ -29,7 +29,11 @@ impl Stalls {
         let (runtime, rng) = (Arc::clone(&env.runtime), Arc::clone(&env.rng));
         let syncs =
             Arc::new(Syncs { gate: self.disk.clone(), slowness: Arc::clone(&self.slowness), runtime, rng });
-        let runtime = Arc::new(Stoppable { gate: self.process.clone(), flushes: self.flushes.clone(), inner: env.runtime });
+        let runtime = Arc::new(Stoppable {
+            gate: self.process.clone(),
+            flushes: self.flushes.clone(),
+            inner: env.runtime,
+        });
         let disk = Arc::new(Slow { syncs, inner: env.disk });
         Env { runtime, disk, ..env }
     }

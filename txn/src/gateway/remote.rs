@@ -563,7 +563,13 @@ impl RemoteLeaseholder {
             self.store.hear_of_lease(self.captain, watch.lease, node);
         }
         let (lacks_keys, since) = (answer.lacks_keys, Timestamp(answer.since));
-        Ok(Reply { lease: answer.lease, watch, lacks_keys, since, outcome: answer.outcome.ok_or_else(malformed)? })
+        Ok(Reply {
+            lease: answer.lease,
+            watch,
+            lacks_keys,
+            since,
+            outcome: answer.outcome.ok_or_else(malformed)?,
+        })
     }
 
     /// This gateway was taken for dead: it goes on as a new one.

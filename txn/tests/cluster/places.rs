@@ -187,7 +187,11 @@ fn a_gateway_that_has_missed_the_birth_of_a_crew_sees_what_was_committed_there()
 
 /// While a gateway hears nothing, the key "t" gets a crew of its own, whose clock is ahead, and a value. Then the gateway reads another key,
 /// and that one: when it has heard of the crew, or when that has ended without its hearing of it. What it finds, or that it has to begin anew.
-fn read_behind_a_missed_crew(isolation: Isolation, knows_another: bool, ends: bool) -> Result<Option<Bytes>, TxnError> {
+fn read_behind_a_missed_crew(
+    isolation: Isolation,
+    knows_another: bool,
+    ends: bool,
+) -> Result<Option<Bytes>, TxnError> {
     const GATEWAY: usize = 3;
     let cluster = five(0);
     cluster.run(async {

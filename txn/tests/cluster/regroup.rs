@@ -198,7 +198,10 @@ fn a_cut_that_was_left_half_made_is_undone() {
         // As a large crew begins it: the ranges behind the captain were to follow.
         let (store, at) = (db.store(), bytes("m0003"));
         store.split_for(&bytes("m0006"), Boundary::Size).await.expect("split");
-        store.split_apart(&at, Boundary::Size, store.lease(FIRST_RANGE).expect("it leads")).await.expect("split");
+        store
+            .split_apart(&at, Boundary::Size, store.lease(FIRST_RANGE).expect("it leads"))
+            .await
+            .expect("split");
         cluster.sleep_ms(20 * LOOK_MS).await;
         assert_eq!(bounds(&cluster, node), ["m0003", "m0006"], "they may still come");
         cluster.sleep_ms(30 * LOOK_MS).await;
