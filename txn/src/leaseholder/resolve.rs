@@ -4,8 +4,8 @@
 //! No latches: others that want to write such a key wait for the holder; readers above the commit
 //! timestamp see what is committed before and after, those below are not concerned.
 //!
-//! So there is no hurry until somebody waits: while others are at work, most of the time is theirs, and each command small, as their
-//! commits wait for it.
+//! So there is no hurry until somebody waits: while others are at work, most of the time is theirs. And each command is small while they
+//! commit, hurry or not, as their commits wait for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::{CancelToken, TxnError};
 const TIMES_FOR_OTHERS: u32 = 3;
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// Spans that one command resolves where nobody waits for it: some 8,000 keys or 1 MiB, for new rows a table.
+/// Spans that one command resolves where no commit waits for it: some 8,000 keys or 1 MiB, for new rows a table.
 const TOGETHER: usize = 4;
 
 /// Who has committed so lately is still at work.
@@ -47,9 +47,11 @@ impl Leaseholder {
         let (mut rest, env) = (spans, self.store.env());
         while !rest.is_empty() {
             let may_wait = holder.is_some_and(|holder| !commit_ts.is_zero() && !holder.is_awaited());
-            let makes_room = may_wait && self.has_others(commit_ts);
+            let others_commit = holder.is_some() && !commit_ts.is_zero() && self.has_commits_since(commit_ts);
+            let makes_room = may_wait && (others_commit || !self.live.is_idle());
+            let count = if makes_room || others_commit { 1 } else { TOGETHER.min(rest.len()) };
             let part;
-            (part, rest) = rest.split_at(if makes_room { 1 } else { TOGETHER.min(rest.len()) });
+            (part, rest) = rest.split_at(count);
             // Keys of other crews may lie between.
             let parts = self.own_parts(&part[0].0, &part[part.len() - 1].1).into_iter();
             let parts = parts.map(|(start, end)| ResolveSpan {
@@ -92,10 +94,10 @@ impl Leaseholder {
         Ok(())
     }
 
-    /// Whether somebody is at work beside a transaction that has committed at `own`.
-    fn has_others(&self, own: Timestamp) -> bool {
+    /// Whether others have committed lately, and behind `own`.
+    fn has_commits_since(&self, own: Timestamp) -> bool {
         let last = self.last_commit();
-        !self.live.is_idle() || last > own && last.add_micros(AT_WORK_MICROS) > self.store.hlc().reading()
+        last > own && last.add_micros(AT_WORK_MICROS) > self.store.hlc().reading()
     }
 
     /// Proposes effects until all of them are applied, for as long as the lease lasts: nobody else does until the next one. Their
