@@ -196,12 +196,11 @@ impl Crossing {
     ) -> Result<Timestamp, TxnError> {
         let has_side = |captain: &RangeId| sides.iter().any(|side| side.captain == *captain);
         assert!(self.parts.keys().all(has_side), "nothing that is written is left out");
-        if let Some(staging) = staging.as_ref().filter(|_| self.is_tried(asking)) {
+        if let Some(staging) = staging.as_ref().filter(|_| self.is_tried(asking, sides)) {
             if let Some(commit_ts) = self.try_in_one_round(asking, sides, staging).await? {
                 return Ok(commit_ts);
             }
             asking.db.untried.store(UNTRIED, Ordering::Relaxed);
-            self.give_up(asking, sides).await;
             self.take_another_identity(asking);
         }
         let commit_ts = self.prepare(asking, sides).await?;
@@ -221,7 +220,7 @@ impl Crossing {
         }
         match settled {
             Ok(()) if is_staged => Ok(commit_ts),
-            Err(error) if is_staged => self.verdict(asking, error.to_string()).await?.ok_or(error),
+            Err(error) if is_staged => self.verdict(asking, sides, error.to_string()).await?.ok_or(error),
             Ok(()) => {
                 let decides =
                     sides.iter_mut().find(|side| side.captain == self.anchor).expect("it has turned there");
@@ -232,13 +231,21 @@ impl Crossing {
     }
 
     /// Whether a commit with a staging record is tried in one round. Not what others are warned or told of: that lies above their
-    /// leaseholders' clocks.
-    fn is_tried(&self, asking: &Asking<'_>) -> bool {
+    /// leaseholders' clocks. Nor what began so long ago that a refusal could not be told from a commit whose marker has gone.
+    /// Nor what has read without locks, and may be serializable at the lowest timestamp that it can have and at no later one.
+    fn is_tried(&self, asking: &Asking<'_>, sides: &[AnySide<'_>]) -> bool {
+        let has_read = |side: &AnySide<'_>| {
+            side.earlier_reads.point_count() > 0 || !side.earlier_reads.spans().is_empty()
+        };
         let followed = asking.db.config.followed.as_ref();
         let is_followed = self.parts.values().any(|(_, (first, behind))| touches(followed, first, behind));
         let counts_down = |untried: u64| untried.checked_sub(1);
+        let is_recent = self.identity.start_ts.add_micros(asking.db.config.marker_lag_micros / 2)
+            > asking.db.store().hlc().reading();
         self.warning.is_none()
             && !is_followed
+            && is_recent
+            && !sides.iter().any(has_read)
             && asking.db.untried.fetch_update(Ordering::Relaxed, Ordering::Relaxed, counts_down).is_err()
     }
 
@@ -267,8 +274,8 @@ impl Crossing {
                 Ok(Some(commit_ts))
             }
             // It may have been taken under an earlier lease.
-            Ok(_) => self.verdict(asking, "a leaseholder has refused its timestamp".into()).await,
-            Err(error) => self.verdict(asking, error.to_string()).await?.map(Some).ok_or(error),
+            Ok(_) => self.verdict(asking, sides, "a leaseholder has refused its timestamp".into()).await,
+            Err(error) => self.verdict(asking, sides, error.to_string()).await?.map(Some).ok_or(error),
         }
     }
 
@@ -284,7 +291,14 @@ impl Crossing {
 
     /// A leaseholder that has not settled, for some `reason`, may have laid its intents all the same, and so have committed the transaction:
     /// the anchor finds out. `None`: it has not, and never will.
-    async fn verdict(&self, asking: &Asking<'_>, reason: String) -> Result<Option<Timestamp>, TxnError> {
+    async fn verdict(
+        &self,
+        asking: &Asking<'_>,
+        sides: &mut [AnySide<'_>],
+        reason: String,
+    ) -> Result<Option<Timestamp>, TxnError> {
+        // The anchor waits for who writes its key, and that one may wait for what is latched elsewhere.
+        self.give_up(asking, sides).await;
         let never = CancelToken::default();
         let found = asking.db.find_commit(&self.identity, None, reason, &never);
         match with_grace(asking.db.store(), &asking.options.cancel, found).await.ok_or_else(given_up)? {

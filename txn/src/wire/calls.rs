@@ -311,7 +311,6 @@ fn is_brief(request: &Request) -> bool {
     match &request.body {
         Some(Body::Commit(commit)) => are_points(&commit.reads),
         Some(Body::Prepare(prepare)) => are_points(&prepare.commit.reads),
-        Some(Body::Settle(settle)) => are_points(&settle.reads),
         Some(Body::Stage(stage)) => are_points(&stage.reads),
         Some(Body::Lock(_) | Body::Points(_) | Body::Draw(_) | Body::DrawOver(_)) => true,
         Some(Body::Decide(_) | Body::End(_) | Body::Announce(_)) => true,

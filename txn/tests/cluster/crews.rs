@@ -287,6 +287,27 @@ fn a_commit_lies_above_what_came_between_its_timestamp_and_its_try() {
     }
 }
 
+#[test]
+fn a_commit_over_crews_comes_before_who_has_changed_what_it_read() {
+    for seed in 0..3 {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            lead_apart(&cluster).await;
+            let db = cluster.db(seed as usize % NODES).expect("it runs");
+            let mut txn = db.begin(TxnOptions::default());
+            for key in ["t", "m", "n"] {
+                assert_eq!(txn.get(key.as_bytes()).await.expect("readable"), None);
+            }
+            put_blindly(Arc::clone(&db), &["n"]).await.expect("nobody is in its way");
+            for key in ["m", "t"] {
+                txn.put(bytes(key), bytes("new")).await.expect("put");
+            }
+            txn.commit().await.expect("nobody has read its keys");
+            assert_eq!(get_all_again(&db).await, [None, Some(bytes("new")), Some(bytes("new"))]);
+        });
+    }
+}
+
 /// Whether somebody misses what was acknowledged before he began, by a leaseholder whose clock is ahead of where he reads first.
 fn misses_what_was_acknowledged(seed: u64, faults: Faults) -> bool {
     let cluster = Cluster::new(seed, DbConfig { faults, ..DbConfig::default() });
