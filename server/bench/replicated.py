@@ -4,7 +4,7 @@ All six servers share one machine, and a run of pgbench goes to one of the two s
 one of its two standbys has the record on disk (`ANY 1 (s1,s2)`), Cairn when two of its three nodes have the entry.
 Writes of PostgreSQL go to the primary; those of Cairn to the node with the lease, or spread over all three. At last
 the accounts are split into ranges that all three lead. Leases stay where they are put. Transactions that
-fail with 40001 are counted, and not tried again.
+fail with 40001 or 40P01 are counted, and not tried again.
 """
 
 import os
@@ -321,7 +321,7 @@ def report(results):
         f"{results['scale']}, {results['seconds']} s a run, median of {results['runs']}, interleaved.",
         "Transactions per second; ratios above 1: Cairn is faster. CPU in µs a transaction: leader / follower.",
         "",
-        "| what | PostgreSQL | Cairn | ratio | wanted | CPU, PostgreSQL | CPU, Cairn | 40001 |",
+        "| what | PostgreSQL | Cairn | ratio | wanted | CPU, PostgreSQL | CPU, Cairn | failed |",
         "|---|---:|---:|---:|---:|---:|---:|---:|",
     ]
     for row in results["pgbench"]:
