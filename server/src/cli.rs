@@ -316,8 +316,7 @@ pub fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Nobody may be listening, or the disk full that standard error goes to.
-            let _ = writeln!(io::stderr(), "cairn: {error}");
+            complain(&error);
             ExitCode::FAILURE
         }
     }
@@ -363,7 +362,7 @@ fn start(args: StartArgs) -> Result<()> {
         return Err(Error::new("--range-max-size must be at least 64KiB"));
     }
     log_to_stderr(args.log_level.or(file.log_level).unwrap_or(LogLevel::Info));
-    runtime()?.block_on(serve(&config))
+    run_node(serve(&config))
 }
 
 async fn serve(config: &NodeConfig) -> Result<()> {
@@ -531,6 +530,21 @@ pub fn runtime() -> Result<tokio::runtime::Runtime> {
         .enable_all()
         .build()
         .map_err(|error| Error::new(format!("cannot start threads: {}", reason(&error))))
+}
+
+/// Runs what serves a node. Where that fails, says why and ends the process as a crash would: connections and the engine are still
+/// at work on their threads, and would meet timers and statics that have been taken down.
+pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
+    let runtime = runtime()?;
+    let Err(error) = runtime.block_on(node) else { return Ok(()) };
+    complain(&error);
+    // SAFETY: it ends the process, and touches no memory.
+    unsafe { libc::_exit(1) }
+}
+
+fn complain(error: &Error) {
+    // Nobody may be listening, or the disk full that standard error goes to.
+    let _ = writeln!(io::stderr(), "cairn: {error}");
 }
 
 /// Runs a command that asks a node.

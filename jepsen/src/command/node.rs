@@ -12,7 +12,7 @@ use cairn_jepsen::real::seams::Misfortune;
 use cairn_raft::Store;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_RANGE;
-use cairn_server::cli::{LogLevel, log_to_stderr, runtime};
+use cairn_server::cli::{LogLevel, log_to_stderr, run_node};
 use cairn_server::error::{Error, Result};
 use cairn_server::node::{Node, NodeConfig};
 use tokio::signal::unix::{SignalKind, signal};
@@ -43,8 +43,7 @@ pub struct Arguments {
 /// Runs the node until it fails, is told to end by SIGTERM, or nobody gives orders any more.
 pub fn run(arguments: &Arguments) -> ExitCode {
     log_to_stderr(LogLevel::Info);
-    let result = runtime().and_then(|runtime| runtime.block_on(serve(arguments)));
-    match result {
+    match run_node(serve(arguments)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!(%error, "the node has ended");
