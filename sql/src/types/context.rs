@@ -254,7 +254,8 @@ impl TextContext {
 
     /// The fields of a composite type.
     pub fn fields(&self, kind: TypeKind) -> Option<&[Field]> {
-        self.names.as_ref()?.fields(kind.oid())
+        // The catalog finds a type by the OID of its arrays, too.
+        self.names.as_ref().filter(|_| !kind.is_array())?.fields(kind.oid())
     }
 
     /// What stored text is read with: it depends on no setting and on no name that may change.

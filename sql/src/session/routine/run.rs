@@ -596,7 +596,7 @@ impl Session {
             let is_missing = is_whole && row[0].is_null();
             let row = match (is_whole, &row[0]) {
                 (true, Datum::Record(record)) => {
-                    if routine.is_set && !wanted.is_empty() {
+                    if !wanted.is_empty() {
                         check_fields(&wanted, record)?;
                     }
                     record.fields.iter().map(|(_, value)| value.clone()).collect()
