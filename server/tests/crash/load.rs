@@ -39,8 +39,13 @@ impl Load {
         let ends: Vec<(i64, bool)> = runtime.block_on(async {
             let (acknowledge, mut acknowledged) = mpsc::unbounded_channel();
             let mut clients = Vec::new();
-            for (client, seed) in seeds.into_iter().enumerate() {
-                let load = run_client(port, client, start[client], seed, acknowledge.clone());
+            // All before the first commit, which may be the last.
+            let mut sessions = Vec::new();
+            for _ in 0..CLIENTS {
+                sessions.push(connect(port).await);
+            }
+            for (client, (session, seed)) in sessions.into_iter().zip(seeds).enumerate() {
+                let load = run_client(session, client, start[client], seed, acknowledge.clone());
                 clients.push(tokio::spawn(load));
             }
             drop(acknowledge);
@@ -91,13 +96,12 @@ async fn connect(port: u16) -> Client {
 /// Runs transactions until the node is gone; returns the last one that was acknowledged, and
 /// whether one more was sent.
 async fn run_client(
-    port: u16,
+    session: Client,
     client: usize,
     mut done: i64,
     mut seed: u64,
     acknowledge: mpsc::UnboundedSender<()>,
 ) -> (i64, bool) {
-    let session = connect(port).await;
     loop {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let from = (seed >> 33) as i64 % ACCOUNTS;
