@@ -593,7 +593,8 @@ impl Session {
         }
         let mut first = true;
         while let Some(row) = self.next_row(&mut rows).await? {
-            let is_missing = is_whole && row[0].is_null();
+            let whole = if is_whole { row[0].clone() } else { Datum::Null };
+            let is_missing = is_whole && whole.is_null();
             let row = match (is_whole, &row[0]) {
                 (true, Datum::Record(record)) => {
                     if !wanted.is_empty() {
@@ -611,6 +612,8 @@ impl Session {
             if first {
                 frame.returned = match routine.returns_row() {
                     true if is_missing => Datum::Null,
+                    // Nothing but the value itself says what it consists of.
+                    true if is_whole && wanted.is_empty() => whole,
                     true => {
                         let kinds = if wanted.is_empty() { &given } else { &wanted };
                         Datum::record(kinds.iter().map(|field| field.ty.kind).zip(row).collect())
