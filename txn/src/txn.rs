@@ -260,6 +260,8 @@ pub struct Txn {
     passes_over: bool,
     /// How often [`Txn::foresee`] has gone through what was read.
     pub(crate) foreseen: u8,
+    /// See [`Txn::refused`].
+    refused: Option<(Bytes, LockStrength)>,
     /// What its commit has left to do.
     rest: Option<Rest>,
 }
@@ -305,6 +307,7 @@ impl Txn {
             remembers_looks: false,
             passes_over: false,
             foreseen: 0,
+            refused: None,
             rest: None,
         }
     }
@@ -612,10 +615,20 @@ impl Txn {
     /// row's this lock outlives [`Txn::rollback_to`]: what was planned and read under it may still count.
     pub async fn lock(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
         self.check_running()?;
-        if self.db.is_strong(key, strength) || self.db.is_apart() && self.db.is_of_catalog(key) {
-            return Box::pin(self.lock_in_catalog(key, strength)).await;
+        let locked = if self.db.is_strong(key, strength) || self.db.is_apart() && self.db.is_of_catalog(key) {
+            Box::pin(self.lock_in_catalog(key, strength)).await
+        } else {
+            self.lock_hashed(key, KeyHash::of(key), strength, 0, false).await
+        };
+        if matches!(locked, Err(TxnError::LockTimeout)) {
+            self.refused = Some((Bytes::copy_from_slice(key), strength));
         }
-        self.lock_hashed(key, KeyHash::of(key), strength, 0, false).await
+        locked
+    }
+
+    /// The last object that [`Txn::lock`] did not get in time, and how it was wanted.
+    pub fn refused(&self) -> Option<(Bytes, LockStrength)> {
+        self.refused.clone()
     }
 
     /// Locks a row's key, also one that is absent, waiting for others.

@@ -1,14 +1,15 @@
 //! Schema changes that are asked for CONCURRENTLY.
 //!
 //! Whoever waits for a table's lock keeps out all who come later, however little they have to do there. So a change that
-//! is not to disturb others waits for a moment only. Then it lets go of all its locks and comes back later, until it
-//! finds the table free. Where there is always somebody it waits longer and longer, so that it comes to its turn behind
-//! transactions that last. But others are kept waiting for a tenth of the time at most, and never for longer than a client
-//! bears: somebody may have forgotten a transaction that has read the table.
+//! is not to disturb others does not wait in the queue. It lets go of all its locks, outlasts those who were in its way
+//! ([`super::outlast`]), and comes back: a transaction that somebody has forgotten keeps nobody waiting but the change.
+//!
+//! Where there is always somebody new it does stand in the queue, longer and longer, so that it comes to its turn. But
+//! others are kept waiting for a tenth of the time at most, and never for longer than a client bears.
 
 use std::time::Duration;
 
-use cairn_txn::{LockStrength, TxnError};
+use cairn_txn::{LockStrength, TxnError, unless_canceled};
 
 use super::{ResultSink, Session};
 use crate::ast::{AlterAction, AlterTable};
@@ -17,11 +18,11 @@ use crate::ddl::{Unfilled, online};
 use crate::plan::Utility;
 use crate::{Result, SqlError, SqlState};
 
-/// How long others may have to wait behind it at first.
+/// How long others may have to wait behind it at first, once it stands in the queue.
 const FIRST_WAIT: Duration = Duration::from_millis(10);
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
 
-/// After so many attempts it waits for twice as long.
+/// After so many attempts it stands in the queue, and then for twice as long.
 const ATTEMPTS: u32 = 8;
 
 /// Between two attempts it leaves the table to others for so many times as long.
@@ -96,7 +97,8 @@ impl Session {
         let (node, patience) = (self.node.clone(), self.settings.timeout("lock_timeout"));
         let env = node.db().store().env();
         let start = env.clock.monotonic_nanos();
-        let mut wait = FIRST_WAIT;
+        let deadline = patience.map(|patience| start.saturating_add(patience.as_nanos() as u64));
+        let mut wait = Duration::ZERO;
         for attempt in 1.. {
             self.ensure_transaction();
             let txn = self.txn.as_deref_mut().expect("just opened");
@@ -117,14 +119,16 @@ impl Session {
                 self.heed_settings();
                 return outcome;
             }
+            let refused = self.txn.as_deref().and_then(|txn| txn.txn.refused());
             self.rollback().await;
-            tokio::select! {
-                biased;
-                () = self.cancel.canceled() => break,
-                () = env.runtime.sleep(wait * PAUSE) => {}
+            if unless_canceled(&self.cancel, env.runtime.sleep(wait * PAUSE)).await.is_err() {
+                break;
+            }
+            if let Some(refused) = refused {
+                self.outlast_holders(refused, deadline).await?;
             }
             if attempt % ATTEMPTS == 0 {
-                wait = (wait * 2).min(LONGEST_WAIT);
+                wait = (wait * 2).clamp(FIRST_WAIT, LONGEST_WAIT);
             }
         }
         Err(TxnError::Canceled.into())

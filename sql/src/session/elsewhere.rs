@@ -193,6 +193,8 @@ impl ToldSession {
             xact_start: self.xact_start,
             query_start: self.query_start,
             state_change: self.state_change,
+            writes_since: None,
+            outlasts: None,
         }
     }
 }

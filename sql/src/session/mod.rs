@@ -24,6 +24,7 @@ mod lock_table;
 mod metrics;
 mod node;
 mod notify;
+mod outlast;
 mod past;
 mod plan_cache;
 mod portal;
@@ -350,6 +351,8 @@ impl Session {
                 xact_start: 0,
                 query_start: 0,
                 state_change: now,
+                writes_since: None,
+                outlasts: None,
             },
         );
         let reported = settings.reported().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();

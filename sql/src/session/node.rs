@@ -20,6 +20,7 @@ use super::conflict::Changes;
 use super::elsewhere::Elsewhere;
 use super::figures::Figures;
 use super::metrics::SqlMetrics;
+use super::outlast::Outlasted;
 use super::plan_cache::PlanCache;
 use crate::catalog::counter::{Counter, update_key};
 use crate::catalog::sequence::Sequences;
@@ -151,6 +152,10 @@ pub struct SessionEntry {
     pub query_start: u64,
     /// When its state changed.
     pub state_change: u64,
+    /// The start of its open transaction, where that is SERIALIZABLE, has read, and may write.
+    pub(super) writes_since: Option<i64>,
+    /// Whom it waits for outside of the lock tables.
+    pub(super) outlasts: Option<Arc<Outlasted>>,
 }
 
 impl SqlNode {

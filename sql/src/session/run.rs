@@ -223,8 +223,9 @@ impl Session {
             super::TransactionStatus::Failed => "idle in transaction (aborted)",
         };
         let now = self.node.db().store().env().clock.wall_micros();
+        let writes_since = self.txn.as_deref().filter(|txn| txn.may_be_overtaken()).map(|txn| txn.start);
         self.node.update_session(self.id, |entry| {
-            (entry.state, entry.state_change) = (state, now);
+            (entry.state, entry.state_change, entry.writes_since) = (state, now, writes_since);
             if state != "idle in transaction" {
                 entry.xact_start = 0;
             }
@@ -311,6 +312,9 @@ impl Session {
         fetch: Fetch<'_>,
         sink: &mut dyn ResultSink,
     ) -> Result<(Option<String>, PortalState)> {
+        if self.txn.as_ref().is_some_and(|txn| txn.defers()) {
+            Box::pin(self.outlast_writers()).await?;
+        }
         if let Planned::Query(plan) = &compiled.planned
             && let Some(as_of) = plan.as_of.clone()
         {

@@ -251,6 +251,7 @@ impl CatalogSource for Source {
                 xact_start: time(s.xact_start),
                 query_start: time(s.query_start),
                 state_change: time(s.state_change),
+                wait_event: s.outlasts.map(|whom| whom.event()),
             })
             .collect()
     }

@@ -77,6 +77,22 @@ impl Transaction {
         self.savepoints.len()
     }
 
+    /// Whether it is SERIALIZABLE, has begun, and may still write: a reader with a later snapshot can make it fail.
+    pub(super) fn may_be_overtaken(&self) -> bool {
+        let may_write = !self.options.read_only && (!self.failed || !self.savepoints.is_empty());
+        self.options.isolation == Isolation::Serializable && may_write && self.txn.drawn().is_some()
+    }
+
+    /// Whether it is SERIALIZABLE READ ONLY DEFERRABLE, and has neither read nor locked anything.
+    pub(super) fn defers(&self) -> bool {
+        self.modes.deferrable
+            && self.options.read_only
+            && self.options.isolation == Isolation::Serializable
+            && self.statements == 0
+            && self.past.is_none()
+            && self.locked.is_empty()
+    }
+
     /// Whether nobody but this transaction knows of a table's indexes, and they go with whatever it may still go back to.
     pub(super) fn has_made(&self, table: &TableDesc, committed: &Catalog) -> bool {
         let has_some = |other: Option<&Arc<TableDesc>>| {

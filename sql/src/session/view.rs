@@ -14,6 +14,7 @@ use super::constraints::Timing;
 use super::drawn::{Drawn, Origin};
 use super::figures::Key;
 use super::node::SqlNode;
+use super::outlast::Outlasted;
 use super::past::catalog_of_rights;
 use super::role::check_identity;
 use super::run::read_only;
@@ -178,10 +179,16 @@ impl View {
         self.node.db().begin(TxnOptions { lock_timeout: None, ..self.beside() })
     }
 
-    /// Process ids of the sessions that one waits for, each once.
-    async fn blockers(&self, session: &Datum) -> Result<Vec<i32>> {
+    /// Process ids of the sessions that one waits for, each once. `of_locks`: only because of what they have locked.
+    async fn blockers(&self, session: &Datum, of_locks: bool) -> Result<Vec<i32>> {
         let locks = self.node.db().all_locks(&self.cancel).await?;
         let mut blockers = BTreeSet::new();
+        let entry = session.as_i64().and_then(|id| self.node.session(u32::try_from(id).ok()?));
+        if let Some(whom) = entry.and_then(|entry| entry.outlasts)
+            && (!of_locks || matches!(*whom, Outlasted::Holders(_)))
+        {
+            blockers.extend(whom.left(&self.node, &locks).into_iter().map(|session| session as i32));
+        }
         for (position, lock) in locks.iter().enumerate() {
             if !lock.granted && session.as_i64() == Some(lock.who.session as i64) {
                 blockers.extend(LockEntry::blockers(&locks, position).map(|lock| lock.who.session as i32));
@@ -192,11 +199,11 @@ impl View {
 
     async fn serve(&self, wait: Wait, args: &[Datum]) -> Result<Datum> {
         if wait == Wait::Blockers {
-            let blockers = self.blockers(&args[0]).await?;
+            let blockers = self.blockers(&args[0], true).await?;
             return Ok(Datum::array(TypeKind::Int4, blockers.into_iter().map(Datum::Int4).collect()));
         }
         if wait == Wait::IsBlocked {
-            let blockers = self.blockers(&args[0]).await?;
+            let blockers = self.blockers(&args[0], false).await?;
             let Datum::Array(sessions) = &args[1] else { return Ok(Datum::Bool(false)) };
             let is_blocker =
                 |session: &Datum| blockers.iter().any(|pid| session.as_i64() == Some((*pid).into()));

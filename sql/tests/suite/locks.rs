@@ -401,7 +401,9 @@ fn nobody_waits_behind_what_is_done_concurrently() {
                 sql(&mut writer, "UPDATE p SET b = b + 1 WHERE a = 1").await;
                 let waited = Duration::from_nanos(clock.monotonic_nanos() - start);
                 assert!(waited < Duration::from_millis(30), "{change} was waited for, {waited:?}");
+                assert_eq!(sql(&mut writer, "SELECT count(*) FROM pg_locks WHERE NOT granted").await, [[0]]);
             }
+            assert_eq!(sql(&mut writer, "SELECT unnest(pg_blocking_pids(3))::bigint").await, [[1]], "{change}");
             assert!(ended.try_recv().is_err(), "{change} waits for who reads");
             sql(&mut reader, "COMMIT").await;
             ended.await.expect("it ends").expect(change);
@@ -409,6 +411,54 @@ fn nobody_waits_behind_what_is_done_concurrently() {
         assert_eq!(sql(&mut writer, "SELECT b FROM p").await, [[200]]);
         writer.close().await;
         reader.close().await;
+    });
+}
+
+#[test]
+fn what_is_done_concurrently_gives_up_at_its_timeout_and_in_a_circle() {
+    with_nodes(5, |world, nodes| async move {
+        let runtime = Tasks(Arc::clone(&world.executor));
+        let (mut reader, mut changer) = (session(&nodes[0], 1), session(&nodes[0], 2));
+        sql(&mut reader, "CREATE TABLE t (a bigint PRIMARY KEY, b bigint); CREATE INDEX i ON t (b)").await;
+        sql(&mut reader, "BEGIN; SELECT b FROM t").await;
+        sql(&mut changer, "SET lock_timeout = '300ms'").await;
+        let drop = "DROP INDEX CONCURRENTLY i";
+        assert!(attempt(&mut changer, drop).await.expect_err("it is in use").starts_with("55P03"));
+        sql(&mut changer, "RESET lock_timeout; SELECT 1::bigint FROM pg_advisory_lock(5)").await;
+        let changes = async {
+            let outcome = attempt(&mut changer, drop).await;
+            changer.close().await;
+            outcome
+        };
+        let locks = async {
+            runtime.sleep(Duration::from_millis(100)).await;
+            sql(&mut reader, "SELECT 1::bigint FROM pg_advisory_xact_lock(5); COMMIT").await
+        };
+        let (changed, _) = futures_util::join!(changes, locks);
+        assert!(changed.expect_err("each waits for the other").starts_with("40P01"));
+    });
+}
+
+#[test]
+fn a_deferrable_reader_waits_for_the_writer_that_it_would_make_fail() {
+    with_nodes(5, |world, [node, _]| async move {
+        let runtime = Tasks(Arc::clone(&world.executor));
+        let (mut slow, mut other, mut reader) = (session(&node, 1), session(&node, 2), session(&node, 3));
+        sql(&mut other, "CREATE TABLE t (a bigint PRIMARY KEY, b bigint); INSERT INTO t VALUES (1, 0), (2, 0)")
+            .await;
+        sql(&mut slow, "BEGIN; SELECT sum(b)::bigint FROM t").await;
+        sql(&mut other, "UPDATE t SET b = 20 WHERE a = 2").await;
+        let reads = sql(&mut reader, "BEGIN READ ONLY DEFERRABLE; SELECT b FROM t ORDER BY a");
+        let writes = async {
+            runtime.sleep(Duration::from_millis(100)).await;
+            let waiting = "SELECT pid::bigint FROM pg_stat_activity \
+                           WHERE wait_event = 'SafeSnapshot' AND pg_isolation_test_session_is_blocked(pid, '{1}')";
+            assert_eq!(sql(&mut other, waiting).await, [[3]]);
+            // Who begins later is not waited for.
+            sql(&mut other, "BEGIN; SELECT b FROM t WHERE a = 2").await;
+            sql(&mut slow, "UPDATE t SET b = -11 WHERE a = 1; COMMIT AND CHAIN; SELECT b FROM t").await;
+        };
+        assert_eq!(futures_util::join!(reads, writes).0, [[-11], [20]]);
     });
 }
 

@@ -439,6 +439,8 @@ pub struct SessionEntry {
     pub query_start: Option<i64>,
     /// See `backend_start`.
     pub state_change: Option<i64>,
+    /// What it waits for outside of the lock tables: the kind of event, and which.
+    pub wait_event: Option<(&'static str, &'static str)>,
 }
 
 /// A sequence's parameters and state.

@@ -157,7 +157,7 @@ static OWN: &[Definition] = &[
         "default_transaction_deferrable",
         "off",
         Kind::Bool,
-        "Deferrable by default: a reading transaction never fails for a conflict.",
+        "Deferrable by default: a reading transaction first waits for those that may write.",
     ),
     setting(
         "default_transaction_isolation",
@@ -251,7 +251,7 @@ static OWN: &[Definition] = &[
         "transaction_deferrable",
         "off",
         Kind::Bool,
-        "Whether this transaction is deferrable: a reading one never fails for a conflict.",
+        "Whether this transaction is deferrable: a reading one first waits for those that may write.",
     ),
     setting("transaction_isolation", "serializable", ISOLATION, "Isolation level of this transaction."),
     setting("transaction_read_only", "off", Kind::Bool, "Read-only status of this transaction."),
