@@ -254,6 +254,8 @@ pub struct Fields {
     pub retryable: bool,
     /// Whether it was planned by a catalog that has changed: it may go well once that is caught up with.
     pub stale: bool,
+    /// Whether it is of a conflict that PostgreSQL does not have, and that no client is to see where it can be got past.
+    pub is_needless: bool,
     /// What was lost, and against whom: set only from `TxnError::Retry`.
     pub conflict: Option<Conflict>,
 }
@@ -291,6 +293,7 @@ impl SqlError {
             routine: None,
             retryable: false,
             stale: false,
+            is_needless: false,
             conflict: None,
         }))
     }

@@ -115,6 +115,9 @@ pub struct TxnOptions {
     pub cancel: CancelToken,
     /// `lock_timeout`; none: wait for ever (deadlocks are found).
     pub lock_timeout: Option<Duration>,
+    /// It fails where PostgreSQL would, though it might get past that: its snapshot does not move past a row that it wants to
+    /// change, and it commits above others' snapshots where it can ([`crate::gateway::foresight`]).
+    pub is_strict: bool,
 }
 
 /// A scan of `[start, end)`.
@@ -315,6 +318,16 @@ impl Txn {
     /// From now on, writes are refused or not.
     pub fn set_read_only(&mut self, read_only: bool) {
         self.options.read_only = read_only;
+    }
+
+    /// See [`TxnOptions::is_strict`]; from now on.
+    pub fn set_strict(&mut self, is_strict: bool) {
+        self.options.is_strict = is_strict;
+    }
+
+    /// Whether it is strict, and has one snapshot for all its statements.
+    pub fn keeps_to_snapshot(&self) -> bool {
+        self.options.is_strict && self.options.isolation != Isolation::ReadCommitted
     }
 
     /// What cancels its statements.
@@ -779,6 +792,7 @@ impl Txn {
     /// has locked, its snapshot can move without a refresh: so that one moves it where it has to, and is not asked twice.
     async fn locking_read(&mut self) -> Result<LockingRead, TxnError> {
         let may_move = self.options.isolation == Isolation::Serializable
+            && !self.options.is_strict
             && !self.wants_snapshot
             && self.expected.is_none()
             && !self.has_read();
@@ -1035,6 +1049,9 @@ impl Txn {
     }
 
     async fn commit_writes(&mut self) -> Result<Timestamp, TxnError> {
+        if self.options.is_strict {
+            Box::pin(self.come_last()).await?;
+        }
         if self.intents.is_some() {
             return Box::pin(self.commit_intents()).await;
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::seam::BoxFuture;
-use cairn_txn::{Isolation, LockStrength, TxnError};
+use cairn_txn::{CONCURRENT_UPDATE, Isolation, LockStrength, TxnError};
 
 use super::limit::{count_rows, slice};
 use super::references::existence_lock;
@@ -69,9 +69,9 @@ impl Plan for Arc<LockRowsPlan> {
     }
 }
 
-fn changed_meanwhile(what: &str) -> SqlError {
-    let reason = format!("could not serialize access due to concurrent {what}");
-    TxnError::Retry { reason, key: None, other_session: None }.into()
+/// The error for a row that is not as it was read.
+pub(super) fn changed_meanwhile() -> SqlError {
+    TxnError::Retry { reason: CONCURRENT_UPDATE.into(), key: None, other_session: None }.into()
 }
 
 impl LockRowsPlan {
@@ -90,9 +90,9 @@ impl LockRowsPlan {
         match self.strength {
             RowLock::KeyShare => {
                 cx.txn.lock_row(key, LockStrength::KEY_SHARE).await?;
-                if !cx.txn.refer_to(std::slice::from_ref(key), Vec::new()).await?[0] {
+                if !cx.txn.is_there_now(key).await? {
                     // It has gone since it was read.
-                    return Err(changed_meanwhile("delete"));
+                    return Err(changed_meanwhile());
                 }
             }
             // The row was read before it was locked. SERIALIZABLE finds a change between by refreshing; below it only a
@@ -209,7 +209,7 @@ impl Operator for LockRows {
             loop {
                 if self.read_ts.is_some() && self.read_ts != cx.txn.drawn() {
                     // What was read is not known to be true where the transaction reads by now.
-                    return Err(changed_meanwhile("update"));
+                    return Err(changed_meanwhile());
                 }
                 let (batch, from) = match self.rest.take() {
                     Some(rest) => rest,

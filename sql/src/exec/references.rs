@@ -21,6 +21,7 @@ use cairn_kv::{Timestamp, encoding};
 use cairn_txn::{LockStrength, Scan, Txn};
 
 use super::access::AccessPlan;
+use super::lock_rows::changed_meanwhile;
 use super::modify::{Assignments, assign};
 use super::noted::{Note, Notes};
 use super::scan::read_row;
@@ -429,15 +430,37 @@ impl Relations {
             references.iter().filter(|r| !r.key.is_empty()).map(|r| r.key.clone()).collect();
         keys.sort_unstable();
         keys.dedup();
-        let mut absent = Vec::new();
+        let (mut absent, mut newer) = (Vec::new(), Vec::new());
         for keys in keys.chunks(BATCH) {
             let locks = keys.iter().map(|key| existence_lock(key)).collect();
             let found = txn.refer_to(keys, locks).await?;
+            if txn.keeps_to_snapshot() {
+                newer.extend(Box::pin(behind_snapshot(txn, keys, &found)).await?);
+            }
             absent.extend(keys.iter().zip(found).filter(|(_, exists)| !exists).map(|(key, _)| key.clone()));
         }
-        let is_missing = |r: &Refers| r.key.is_empty() || absent.binary_search(&r.key).is_ok();
+        // PostgreSQL goes by the snapshot, unless the other table is partitioned.
+        let is_too_new = |r: &Refers| {
+            let is_plain = |plan: &ReferencePlan| plan.key.id == r.constraint && plan.partitions.is_none();
+            newer.binary_search(&r.key).is_ok() && self.references.iter().any(is_plain)
+        };
+        let is_missing = |r: &Refers| r.key.is_empty() || absent.binary_search(&r.key).is_ok() || is_too_new(r);
         Ok(references.into_iter().filter(is_missing).collect())
     }
+}
+
+/// Those of `keys` that are `found` now and have come since the snapshot. One that has gone since is a conflict.
+async fn behind_snapshot(txn: &mut Txn, keys: &[Bytes], found: &[bool]) -> Result<Vec<Bytes>> {
+    let (mut newer, mut has_gone) = (Vec::new(), false);
+    let mut look = |position: usize, value: Option<&[u8]>| {
+        if value.is_none() && found[position] {
+            newer.push(keys[position].clone());
+        }
+        has_gone = value.is_some() && !found[position];
+        !has_gone
+    };
+    txn.get_many(keys, &mut look).await?;
+    if has_gone { Err(changed_meanwhile()) } else { Ok(newer) }
 }
 
 impl ReferencePlan {

@@ -787,7 +787,15 @@ async fn delete_all(txn: &mut Txn, keys: impl IntoIterator<Item = Bytes>) -> Res
 
 /// What a unique key has, written by whomever. It is locked where it is free, or `changes`: to be changed.
 async fn what_is_there(txn: &mut Txn, key: &[u8], changes: bool) -> Result<Option<Bytes>> {
-    Ok(if changes { txn.get_newest(key).await? } else { txn.get_to_insert(key).await? })
+    let found = if changes { txn.get_newest(key).await } else { txn.get_to_insert(key).await };
+    match found.map_err(SqlError::from) {
+        Err(mut error) if error.fields().retryable && txn.keeps_to_snapshot() => {
+            // A key that was given up since the snapshot is free in PostgreSQL.
+            error.fields_mut().is_needless = !Box::pin(txn.is_there_now(key)).await?;
+            Err(error)
+        }
+        found => found,
+    }
 }
 
 /// `(a, b)=(1, x)`, as in details: the key that a row has in an index.

@@ -70,7 +70,7 @@ impl Session {
     /// Whether an error is of a conflict that the client has asked to see, rather than have it run again. READ COMMITTED has none
     /// but deadlocks. Nor is an old plan one, or the want of a sequence's values.
     pub(super) fn shows_conflict(&self, error: &SqlError) -> bool {
-        if self.settings.flag("cairn.retry_conflicts") {
+        if self.settings.flag("cairn.retry_conflicts") || error.fields().is_needless {
             return false;
         }
         let keeps_snapshot =

@@ -367,10 +367,10 @@ impl Session {
         }
         let outcome = self.execute_query((&compiled, &*prepared.text), executable, params, fetch, sink).await;
         if outcome.is_ok()
-            && executable.plan.changes_rows
             && !self.routines.is_inside()
             && let Some(txn) =
                 self.txn.as_deref_mut().filter(|txn| txn.explicit && txn.savepoint_count() == 0)
+            && (executable.plan.changes_rows || txn.options.is_strict)
         {
             txn.txn.foresee().await?;
         }
@@ -406,6 +406,10 @@ impl Session {
         self.give_up_points(fetch.seen);
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.txn.begin_statement().await?;
+        if txn.explicit && txn.txn.keeps_to_snapshot() {
+            // As in PostgreSQL: before rows are waited for, and also where none are read.
+            Box::pin(txn.txn.read_ts()).await?;
+        }
         if let Some(point) = fetch.seen {
             txn.txn.read_as_of(point);
         }

@@ -149,6 +149,7 @@ impl Session {
             session: self.id as u64,
             cancel: self.cancel.clone(),
             lock_timeout: self.settings.timeout("lock_timeout"),
+            is_strict: !self.settings.flag("cairn.retry_conflicts"),
         };
         self.txn = Some(Box::new(Transaction {
             txn: self.node.db().begin(options.clone()),
@@ -278,9 +279,10 @@ impl Session {
     /// Settings have changed: the open transaction heeds those that it was begun with.
     pub(super) fn heed_settings(&mut self) {
         let timeout = self.settings.timeout("lock_timeout");
-        if let Some(txn) = self.txn.as_deref_mut()
-            && txn.options.lock_timeout != timeout
-        {
+        let Some(txn) = self.txn.as_deref_mut() else { return };
+        txn.options.is_strict = !self.settings.flag("cairn.retry_conflicts");
+        txn.txn.set_strict(txn.options.is_strict);
+        if txn.options.lock_timeout != timeout {
             txn.options.lock_timeout = timeout;
             txn.txn.set_lock_timeout(timeout);
         }

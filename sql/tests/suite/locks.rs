@@ -403,7 +403,11 @@ fn nobody_waits_behind_what_is_done_concurrently() {
                 assert!(waited < Duration::from_millis(30), "{change} was waited for, {waited:?}");
                 assert_eq!(sql(&mut writer, "SELECT count(*) FROM pg_locks WHERE NOT granted").await, [[0]]);
             }
-            assert_eq!(sql(&mut writer, "SELECT unnest(pg_blocking_pids(3))::bigint").await, [[1]], "{change}");
+            assert_eq!(
+                sql(&mut writer, "SELECT unnest(pg_blocking_pids(3))::bigint").await,
+                [[1]],
+                "{change}"
+            );
             assert!(ended.try_recv().is_err(), "{change} waits for who reads");
             sql(&mut reader, "COMMIT").await;
             ended.await.expect("it ends").expect(change);
@@ -444,8 +448,11 @@ fn a_deferrable_reader_waits_for_the_writer_that_it_would_make_fail() {
     with_nodes(5, |world, [node, _]| async move {
         let runtime = Tasks(Arc::clone(&world.executor));
         let (mut slow, mut other, mut reader) = (session(&node, 1), session(&node, 2), session(&node, 3));
-        sql(&mut other, "CREATE TABLE t (a bigint PRIMARY KEY, b bigint); INSERT INTO t VALUES (1, 0), (2, 0)")
-            .await;
+        sql(
+            &mut other,
+            "CREATE TABLE t (a bigint PRIMARY KEY, b bigint); INSERT INTO t VALUES (1, 0), (2, 0)",
+        )
+        .await;
         sql(&mut slow, "BEGIN; SELECT sum(b)::bigint FROM t").await;
         sql(&mut other, "UPDATE t SET b = 20 WHERE a = 2").await;
         let reads = sql(&mut reader, "BEGIN READ ONLY DEFERRABLE; SELECT b FROM t ORDER BY a");

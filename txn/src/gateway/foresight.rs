@@ -5,6 +5,9 @@
 //! in between. Who learns that at once does no work in vain, and runs again while its client has fewer answers that must stay the same.
 //!
 //! Nothing rests on this: it leaves no trace, and is left out where it would cost something. The commit finds all.
+//!
+//! A commit lies as low as it can, mostly below the snapshots of others, who then see it and come behind it. Those of PostgreSQL never see
+//! what is committed later, and fail instead. So a strict transaction ([`crate::TxnOptions::is_strict`]) first moves to the present, if it can.
 
 use crate::{Txn, TxnError};
 
@@ -38,5 +41,21 @@ impl Txn {
             Box::pin(leaseholder.check_unchanged(reads, (after, upto), &self.options.cancel)).await?;
         }
         Ok(())
+    }
+
+    /// Before its commit: moves the snapshot above all others, unless it has to come before somebody who has committed.
+    pub(crate) async fn come_last(&mut self) -> Result<(), TxnError> {
+        if !self.has_writes() || !self.remembers_reads() || self.wants_snapshot {
+            return Ok(());
+        }
+        let Some(here) = self.participant.here().filter(|_| !self.db.is_apart()) else { return Ok(()) };
+        let (after, now) = (self.read_ts, self.db.now().await?);
+        for reads in [&self.earlier_reads, &self.reads] {
+            match here.leaseholder.check_unchanged(reads, (after, now), &self.options.cancel).await {
+                Err(TxnError::Retry { .. }) => return Ok(()),
+                checked => checked?,
+            }
+        }
+        self.move_snapshot(Some(now)).await
     }
 }

@@ -78,15 +78,30 @@ impl Txn {
 
     /// Whether a key is taken that is to be inserted. It is locked.
     pub async fn is_taken(&mut self, key: &[u8]) -> Result<bool, TxnError> {
-        match self.get_newest(key).await {
+        // In PostgreSQL, too, a key is taken whatever the snapshot.
+        let is_strict = std::mem::take(&mut self.options.is_strict);
+        let found = self.get_newest(key).await;
+        self.options.is_strict = is_strict;
+        match found {
             // Nothing was there when it was read before: it is no row that the transaction wanted to change.
             Err(TxnError::Retry { key: Some(changed), other_session, .. })
                 if changed == key && self.options.isolation == Isolation::Serializable =>
             {
                 Err(TxnError::Retry { reason: READ_WRITE.into(), key: Some(changed), other_session })
             }
+            // There it is not run again, to find the key then.
+            Err(conflict @ TxnError::Retry { .. })
+                if is_strict && self.options.isolation != Isolation::Serializable =>
+            {
+                if Box::pin(self.is_there_now(key)).await? { Ok(true) } else { Err(conflict) }
+            }
             found => found.map(|value| value.is_some()),
         }
+    }
+
+    /// Whether a key exists now, whatever the snapshot.
+    pub async fn is_there_now(&mut self, key: &[u8]) -> Result<bool, TxnError> {
+        Ok(self.refer_to(&[Bytes::copy_from_slice(key)], Vec::new()).await? == [true])
     }
 
     /// [`Txn::get_newest`] of a key that is only written where nothing is there. What is there is not kept locked: others may
@@ -141,7 +156,7 @@ impl Txn {
     /// Locks a key, waiting for its holders, and reads it. Where a newer version than
     /// the transaction's snapshot has been committed meanwhile: SERIALIZABLE and READ COMMITTED
     /// move the snapshot past it if nothing read before has changed, else [`TxnError::Retry`];
-    /// REPEATABLE READ gets `Retry`.
+    /// REPEATABLE READ gets `Retry`, as does SERIALIZABLE where it is strict.
     pub async fn get_locked(
         &mut self,
         key: &[u8],
@@ -190,7 +205,7 @@ impl Txn {
     /// A locked key has a version newer than the snapshot, of `ts`; zero: it is a deletion that is forgotten.
     pub(super) async fn move_snapshot_past(&mut self, key: &[u8], ts: Timestamp) -> Result<(), TxnError> {
         match self.options.isolation {
-            Isolation::Serializable => {
+            Isolation::Serializable if !self.options.is_strict => {
                 let moved = self.move_snapshot((!ts.is_zero()).then_some(ts)).await;
                 moved.map_err(|error| {
                     let is_of_key =
@@ -202,7 +217,7 @@ impl Txn {
                 self.wants_snapshot = true;
                 self.snapshot().await.map(|_| ())
             }
-            Isolation::ReadCommitted | Isolation::RepeatableRead => {
+            _ => {
                 let conflict = concurrent_update(key);
                 Err(self
                     .participant

@@ -18,11 +18,12 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let shown = |value: Datum| if s.is_hidden { Datum::Null } else { value };
             let time = |micros: Option<i64>| shown(micros.map_or(Datum::Null, Datum::Timestamp));
             let awaited = locks.iter().find(|lock| !lock.granted && lock.who.session == s.pid as u64);
-            let (kind, event) = match awaited.map(|lock| ("Lock", pg_locks::kind(source, lock))).or(s.wait_event) {
-                Some((kind, event)) => (text(kind), text(event)),
-                None if s.state != "active" => (text("Client"), text("ClientRead")),
-                None => (Datum::Null, Datum::Null),
-            };
+            let (kind, event) =
+                match awaited.map(|lock| ("Lock", pg_locks::kind(source, lock))).or(s.wait_event) {
+                    Some((kind, event)) => (text(kind), text(event)),
+                    None if s.state != "active" => (text("Client"), text("ClientRead")),
+                    None => (Datum::Null, Datum::Null),
+                };
             let client = s.connection.as_ref().map(|connection| connection.client);
             let (address, port) = client.map_or((Datum::Null, Datum::Null), |(address, port)| {
                 (Datum::Inet(address), int4(port.into()))

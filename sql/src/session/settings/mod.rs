@@ -443,7 +443,8 @@ static POSITIONS: LazyLock<HashMap<&'static str, usize>> =
     LazyLock::new(|| DEFINITIONS.iter().enumerate().map(|(position, d)| (d.name, position)).collect());
 
 /// Settings that each message or transaction asks for.
-const FREQUENT: [&str; 8] = [
+const FREQUENT: [&str; 9] = [
+    "cairn.retry_conflicts",
     "statement_timeout",
     "idle_session_timeout",
     "idle_in_transaction_session_timeout",
