@@ -15,8 +15,9 @@ use crate::expr::{Called, Scalar};
 use crate::func::{CastContext, FIELD, Volatility, lookup_function};
 use crate::plan::physical::RowSource;
 use crate::plan::{OutputColumn, PlanSettings, Variables};
+use crate::plpgsql::computed::Body;
 use crate::plpgsql::sql::value_of;
-use crate::plpgsql::{Declared, Step, compile_called};
+use crate::plpgsql::{Declared, Wanted, compile_called};
 use crate::types::name::{ROUTINES_BY_OID, routine_by_oid};
 use crate::types::{Datum, Field, Repr, TextContext, Type, TypeKind};
 
@@ -332,9 +333,9 @@ impl Binder<'_> {
         Ok(self.applied(AppliedBy::Conditional { subqueries: Vec::new(), value }, name, ty))
     }
 
-    /// The one expression that a function computes whose values indexes and generated columns keep, or which queries of such
+    /// The body of a function that only computes, and whose values indexes and generated columns keep, or which queries of such
     /// tables ask for.
-    fn computed(&self, called: &Called) -> Option<Scalar> {
+    fn computed(&self, called: &Called) -> Option<Body> {
         let routine = called.routine();
         let is_plain = !self.is_body
             && (routine.volatility == Volatility::Immutable || routine.language == Language::Sql)
@@ -354,55 +355,37 @@ impl Binder<'_> {
         }
         // Whatever is wrong with it is said when it is called.
         let code = compile_called(self, called, Vec::new()).ok()?;
-        // A block without handlers begins with the step behind it.
-        let steps = match code.steps.as_slice() {
-            [Step::Jump(1), rest @ ..] => rest,
-            steps => steps,
+        let text =
+            Arc::new(TextContext { names: self.settings.text.names.clone(), ..TextContext::default() });
+        let bind = |expr: &Expr, variables: Variables, to: Option<Wanted>| -> Option<Scalar> {
+            let variables = Arc::new(variables);
+            let settings = PlanSettings {
+                variables: Some(variables.clone()),
+                values: None,
+                text: text.clone(),
+                ..self.settings.clone()
+            };
+            let mut binder = Binder::new(self.catalog, &settings, &variables.types);
+            binder.is_body = true;
+            let value = binder.value(expr, to).ok()??;
+            let is_other = value.any(&mut |scalar| match scalar {
+                Scalar::Param { index, .. } => *index >= variables.types.len(),
+                Scalar::Routine { .. } | Scalar::Subquery { .. } | Scalar::Outer { .. } => true,
+                _ => false,
+            });
+            // What a function in SQL is made of counts, whatever it says of itself.
+            let is_immutable = || {
+                let mut value = value.clone();
+                let column = |(index, ty): (usize, &Type)| Scalar::Column { index, ty: *ty };
+                put_arguments(&mut value, &called.args.iter().enumerate().map(column).collect::<Vec<_>>());
+                value.is_immutable()
+            };
+            let is_fit = !is_other
+                && !value.is_volatile()
+                && (routine.volatility == Volatility::Immutable || is_immutable());
+            is_fit.then_some(value)
         };
-        let fragment = match (code.is_sql, steps) {
-            (true, _) => code.fragments.first().filter(|_| code.fragments.len() == 1)?,
-            (false, [Step::Return(Some(value)), rest @ ..])
-                if rest.iter().all(|step| matches!(step, Step::End)) =>
-            {
-                &code.fragments[*value]
-            }
-            _ => return None,
-        };
-        let expr = if fragment.is_statement {
-            let parsed = crate::parse::parse_one(&fragment.text).ok()??;
-            value_of(&parsed.statement)?.clone()
-        } else {
-            crate::parse::parse_expression(&fragment.text).ok()?
-        };
-        let shape = |slot: usize| (code.slots[slot].ty, code.slots[slot].fields.clone());
-        let variables = Arc::new(code.variables(fragment.scope, shape));
-        let text = TextContext { names: self.settings.text.names.clone(), ..TextContext::default() };
-        let settings = PlanSettings {
-            variables: Some(variables.clone()),
-            values: None,
-            text: Arc::new(text),
-            ..self.settings.clone()
-        };
-        let mut binder = Binder::new(self.catalog, &settings, &variables.types);
-        binder.is_body = true;
-        let value = binder.value(&expr, Some((called.result, routine.result.domain))).ok()??;
-        let count = called.args.len();
-        let is_other = value.any(&mut |scalar| match scalar {
-            Scalar::Param { index, .. } => *index >= count,
-            Scalar::Routine { .. } | Scalar::Subquery { .. } | Scalar::Outer { .. } => true,
-            _ => false,
-        });
-        // What a function in SQL is made of counts, whatever it says of itself.
-        let is_immutable = || {
-            let mut value = value.clone();
-            let column = |(index, ty): (usize, &Type)| Scalar::Column { index, ty: *ty };
-            put_arguments(&mut value, &called.args.iter().enumerate().map(column).collect::<Vec<_>>());
-            value.is_immutable()
-        };
-        let is_fit = !is_other
-            && !value.is_volatile()
-            && (routine.volatility == Volatility::Immutable || is_immutable());
-        is_fit.then_some(value)
+        Body::new(code, called, &text, &bind)
     }
 
     /// What a function in SQL computes in the place of its call, where that is one small expression and means the same.

@@ -122,7 +122,7 @@ impl Binder<'_> {
         }
         // That one must be immutable is said elsewhere.
         if is_kept && value.is_immutable() && !self.is_stored && value.calls_routines() {
-            let message = format!("a user's function of more than one expression in {}", purpose.clause());
+            let message = format!("a user's function that does more than compute in {}", purpose.clause());
             return Err(SqlError::unsupported(message).at(expr.position));
         }
         if value.any(&mut |s| matches!(s, Scalar::Param { .. })) {

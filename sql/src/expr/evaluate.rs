@@ -89,8 +89,10 @@ pub(super) fn computed(call: &Computed, args: Vec<Datum>, context: &EvalContext)
     }
     let text = TextContext { names: context.text.names.clone(), ..TextContext::default() };
     let session = context.session.clone();
-    let inner = EvalContext { params: args.into(), text: Arc::new(text), session, ..EvalContext::constant() };
-    eval(&call.body, &inner, &[]).map(Cow::into_owned)
+    let inner = EvalContext { text: Arc::new(text), session, ..EvalContext::constant() };
+    let value =
+        |fragment: usize, inner: &EvalContext| eval(&call.values[&fragment], inner, &[]).map(Cow::into_owned);
+    call.body.call(args, inner, &value)
 }
 
 fn case<'a>(

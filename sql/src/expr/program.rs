@@ -6,6 +6,7 @@
 //! builtins, and both evaluate only what SQL's CASE, COALESCE, AND and OR let them.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::context::EvalContext;
@@ -13,6 +14,7 @@ use super::integer::{self, Operation};
 use super::{Called, Scalar, evaluate, vector};
 use crate::batch::{Batch, Column};
 use crate::func::{Builtin, Kernel, Volatility};
+use crate::plpgsql::computed::Body;
 use crate::types::{Datum, Type, TypeKind, compare};
 use crate::{Result, SqlError, SqlState};
 
@@ -89,8 +91,9 @@ pub(super) enum Node {
 #[derive(Debug)]
 pub(super) struct Computed {
     pub args: Vec<Node>,
-    /// Over the arguments as parameters.
-    pub body: Node,
+    pub body: Arc<Body>,
+    /// Its expressions.
+    pub values: BTreeMap<usize, Node>,
     /// It is NULL where an argument is.
     pub strict: bool,
     pub kind: TypeKind,
@@ -278,9 +281,12 @@ fn compile(scalar: &Scalar, depth: usize, around: Around<'_>) -> Result<Node> {
 fn routine(called: &Arc<Called>, args: &[Scalar], depth: usize, around: Around<'_>) -> Result<Node> {
     let args = list(args, depth, around)?;
     let Some(body) = &called.body else { return Ok(Node::Routine(called.clone(), args)) };
-    let body = compile(body, depth + 1, Around { locals: 0, waits: false, ..around })?;
+    let mut values = BTreeMap::new();
+    for (fragment, value) in &body.values {
+        values.insert(*fragment, compile(value, depth + 1, Around { locals: 0, waits: false, ..around })?);
+    }
     let (strict, kind) = (called.routine().strict, called.result.kind);
-    Ok(Node::Computed(Box::new(Computed { args, body, strict, kind })))
+    Ok(Node::Computed(Box::new(Computed { args, body: body.clone(), values, strict, kind })))
 }
 
 #[cold]

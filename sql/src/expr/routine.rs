@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use super::Scalar;
 use crate::catalog::{RoutineDesc, TableDesc};
 use crate::func::Volatility;
+use crate::plpgsql::computed::Body;
 use crate::types::{Field, Type};
 
 /// A routine as it is called: where its types are polymorphic, with those that they stand for.
@@ -21,9 +21,8 @@ pub struct Called {
     pub result: Type,
     /// The columns of its rows, in FROM: one where it returns plain values.
     pub columns: Arc<[Field]>,
-    /// What its value comes to over the arguments as parameters, where indexes and generated columns need it: evaluation does
-    /// not wait for that.
-    pub body: Option<Arc<Scalar>>,
+    /// What computes its value, where indexes and generated columns need it: evaluation does not wait for that.
+    pub body: Option<Arc<Body>>,
 }
 
 impl Called {

@@ -4,8 +4,10 @@
 //! allocation. Variables are numbered slots; what is SQL (expressions and statements) stays text until it is first
 //! run ([`Fragment`]), when the variables in it become parameters. A function in SQL is a short list of the same steps.
 
+pub mod computed;
 mod conditions;
 mod declare;
+mod loops;
 mod parse;
 mod raise;
 mod reader;
@@ -19,12 +21,14 @@ use crate::catalog::routine::{ArgDesc, Language};
 use crate::catalog::{Oid, RoutineDesc, TableDesc};
 use crate::expr::Called;
 use crate::plan::variables::{Variable, Variables};
-use crate::types::{Datum, Field, Type, TypeKind};
-use crate::{Result, SqlState};
+use crate::types::{Datum, Field, TextContext, Type, TypeKind};
+use crate::{Result, SqlError, SqlState};
 
 pub use conditions::state_named;
 pub use declare::Declared;
+pub use loops::Loop;
 use parse::compile;
+pub use raise::raised_again;
 
 /// The type that a value is wanted as, with the domain above it.
 pub type Wanted = (Type, Option<Oid>);
@@ -89,6 +93,16 @@ impl Slot {
             is_constant: false,
             not_null: false,
         }
+    }
+
+    /// Fails where it is given NULL and must not have that.
+    pub fn check_null(&self, value: &Datum) -> Result<()> {
+        if !self.not_null || !value.is_null() {
+            return Ok(());
+        }
+        let message =
+            format!("null value cannot be assigned to variable \"{}\" declared NOT NULL", self.name);
+        Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message))
     }
 
     /// One that takes rows of any type.
@@ -363,6 +377,35 @@ pub struct Surroundings<'b, 'a> {
 }
 
 impl Code {
+    /// What messages call the routine that it is of.
+    pub fn shown(&self, called: &Called, text: &TextContext) -> String {
+        let shown_type = |arg: &ArgDesc| {
+            let domain = arg.domain.and_then(|oid| text.domain_name(oid));
+            domain.unwrap_or_else(|| text.type_name(arg.ty.kind))
+        };
+        let types: Vec<String> = called.routine().inputs().map(shown_type).collect();
+        match self.is_sql {
+            true => format!("SQL function \"{}\"", called.desc.name),
+            false => format!("PL/pgSQL function {}({})", called.desc.name, types.join(",")),
+        }
+    }
+
+    /// An error that says at which step of the routine `shown` it was met.
+    pub fn placed(&self, error: SqlError, shown: &str, at: usize) -> SqlError {
+        let (line, what) = self.lines[at];
+        let place = match (line, what) {
+            (0, _) => shown.to_owned(),
+            (line, "statement") => format!("{shown} statement {line}"),
+            (line, what) if what.starts_with("during") => format!("{shown} line {line} {what}"),
+            (line, what) => format!("{shown} line {line} at {what}"),
+        };
+        let context = match &error.fields().context {
+            Some(inner) => format!("{inner}\n{place}"),
+            None => place,
+        };
+        error.context(context)
+    }
+
     /// Whether a fragment is a cursor's query.
     pub fn is_of_cursor(&self, fragment: usize) -> bool {
         let opens =
@@ -442,6 +485,21 @@ impl Code {
     pub fn blank(&self) -> Vec<Datum> {
         vec![Datum::Null; self.slots.len()]
     }
+}
+
+/// The error of [`Step::CaseNotFound`].
+pub fn case_not_found() -> SqlError {
+    SqlError::new(SqlState(*b"20000"), "case not found").hint("CASE statement is missing ELSE part.")
+}
+
+/// The error of [`Step::End`], where `what` has to return something.
+pub fn no_return(what: &str) -> SqlError {
+    SqlError::new(SqlState(*b"2F005"), format!("control reached end of {what} without RETURN"))
+}
+
+/// The error of [`Step::Each`] over NULL.
+pub fn nothing_to_go_over() -> SqlError {
+    SqlError::new(SqlState::NULL_NOT_ALLOWED, "FOREACH expression must not be null")
 }
 
 /// What stands in a CALL for the procedure's arguments that come out, by their numbers: the parts of its name, if it has one.

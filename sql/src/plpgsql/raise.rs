@@ -1,5 +1,7 @@
 //! RAISE.
 
+use std::sync::Arc;
+
 use super::conditions::state_named;
 use super::parse::{Compiler, state_of, unknown_condition};
 use super::{Level, Raise, RaiseOption, Step};
@@ -90,4 +92,79 @@ impl Compiler<'_, '_, '_> {
         self.push(Step::Raise(Box::new(raise)));
         Ok(())
     }
+}
+
+impl Raise {
+    /// The expressions that it needs the values of.
+    pub fn fragments(&self) -> Vec<usize> {
+        self.args.iter().copied().chain(self.options.iter().map(|(_, value)| *value)).collect()
+    }
+
+    /// What it raises, where those have these texts.
+    pub fn raised(&self, texts: Vec<Option<Arc<str>>>) -> Result<SqlError> {
+        let mut texts = texts.into_iter();
+        let mut state = self.condition.as_ref().map(|(state, _)| *state);
+        let mut message = self.condition.as_ref().map(|(_, name)| name.clone());
+        if let Some(format) = &self.format {
+            let mut text = String::with_capacity(format.len());
+            let mut rest = format.as_str();
+            while let Some(at) = rest.find('%') {
+                text.push_str(&rest[..at]);
+                rest = &rest[at + 1..];
+                if let Some(after) = rest.strip_prefix('%') {
+                    text.push('%');
+                    rest = after;
+                    continue;
+                }
+                text.push_str(texts.next().flatten().as_deref().unwrap_or("<NULL>"));
+            }
+            message = Some(text + rest);
+        }
+        let mut given = Vec::with_capacity(self.options.len());
+        for ((option, _), text) in self.options.iter().zip(texts) {
+            let Some(text) = text.as_deref() else {
+                let message = "RAISE statement option cannot be null";
+                return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message));
+            };
+            match option {
+                RaiseOption::State => {
+                    let code = text.as_bytes().try_into().ok().map(SqlState);
+                    let found = state_named(text).or(code);
+                    state = Some(found.ok_or_else(|| {
+                        let message = format!("unrecognized exception condition \"{text}\"");
+                        SqlError::new(SqlState::UNDEFINED_OBJECT, message)
+                    })?);
+                }
+                RaiseOption::Message => message = Some(text.to_owned()),
+                _ => given.push((*option, text.to_owned())),
+            }
+        }
+        let state = state.unwrap_or(match self.level {
+            Level::Exception => SqlState(*b"P0001"),
+            Level::Warning => SqlState::WARNING,
+            _ => SqlState::SUCCESS,
+        });
+        let mut raised = SqlError::new(state, message.unwrap_or_else(|| state.as_str().to_owned()));
+        let fields = raised.fields_mut();
+        for (option, text) in given {
+            let field = match option {
+                RaiseOption::Detail => &mut fields.detail,
+                RaiseOption::Hint => &mut fields.hint,
+                RaiseOption::Column => &mut fields.column,
+                RaiseOption::Constraint => &mut fields.constraint,
+                RaiseOption::DataType => &mut fields.datatype,
+                RaiseOption::Table => &mut fields.table,
+                RaiseOption::Schema => &mut fields.schema,
+                RaiseOption::State | RaiseOption::Message => unreachable!("taken above"),
+            };
+            *field = Some(text);
+        }
+        Ok(raised)
+    }
+}
+
+/// What RAISE without anything raises, while these errors are being handled.
+pub fn raised_again(errors: &[SqlError]) -> SqlError {
+    let message = "RAISE without parameters cannot be used outside an exception handler";
+    errors.last().cloned().unwrap_or_else(|| SqlError::new(SqlState(*b"0Z002"), message))
 }

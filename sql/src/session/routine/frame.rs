@@ -8,9 +8,9 @@ use super::rows::{Output, Rows};
 use super::{Routine, Type2};
 use crate::exec::triggers::TransitionTables;
 use crate::expr::{EvalContext, Program};
-use crate::plpgsql::{Slot, Step, Target};
+use crate::plpgsql::{Loop, Slot, Step, Target};
 use crate::types::{Datum, Field, Type, TypeKind};
-use crate::{Result, SqlError, SqlState};
+use crate::{Result, SqlError};
 
 /// Jumps backward before others get a turn.
 const TURNS: u32 = 4096;
@@ -21,18 +21,6 @@ pub struct Shape {
     pub ty: Type,
     /// Its fields, where it is a row.
     pub fields: Option<Arc<[Field]>>,
-}
-
-/// An integer loop, or one over an array.
-#[derive(Debug, Default)]
-pub struct Loop {
-    next: i64,
-    last: i64,
-    step: i64,
-    /// Elements to come of FOREACH, and their type.
-    pub items: Option<(std::vec::IntoIter<Datum>, Type)>,
-    /// It has run at least once.
-    pub has_run: bool,
 }
 
 /// A block with handlers.
@@ -132,11 +120,7 @@ impl Frame {
     /// The same of one that may refuse it.
     pub fn assign(&mut self, slot: usize, value: Datum) -> Result<()> {
         let variable = &self.routine.code.slots[slot];
-        if variable.not_null && value.is_null() {
-            let message =
-                format!("null value cannot be assigned to variable \"{}\" declared NOT NULL", variable.name);
-            return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message));
-        }
+        variable.check_null(&value)?;
         // Others were brought to the domain with their type.
         let domain = variable.domain.filter(|_| value.is_null() || variable.fields.is_some());
         let value = if domain.is_some() { self.eval.text.belonging(value, domain)? } else { value };
@@ -277,31 +261,6 @@ fn at_hand<T>(outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
         Err(error) if error.fields().retryable => Ok(None),
         outcome => outcome.map(Some),
-    }
-}
-
-impl Loop {
-    /// A loop over integers; `None`: it does not run.
-    pub fn count(first: i64, last: i64, step: i64) -> (Loop, Option<i64>) {
-        let mut counting = Loop { next: first, last, step, ..Loop::default() };
-        let first = counting.advance();
-        (counting, first)
-    }
-
-    /// One over the elements of an array, of this type.
-    pub fn over(items: Vec<Datum>, element: Type) -> Loop {
-        Loop { items: Some((items.into_iter(), element)), ..Loop::default() }
-    }
-
-    #[inline]
-    fn advance(&mut self) -> Option<i64> {
-        let next = self.next;
-        if if self.step > 0 { next > self.last } else { next < self.last } {
-            return None;
-        }
-        self.next += self.step;
-        self.has_run = true;
-        Some(next)
     }
 }
 

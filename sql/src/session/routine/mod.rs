@@ -106,8 +106,6 @@ struct Routine {
 }
 
 /// States that only routines give.
-const NO_RETURN: SqlState = SqlState(*b"2F005");
 const NO_DATA_FOUND: SqlState = SqlState(*b"P0002");
 const TOO_MANY_ROWS: SqlState = SqlState(*b"P0003");
-const RAISED: SqlState = SqlState(*b"P0001");
 const INVALID_END: SqlState = SqlState(*b"2D000");

@@ -11,7 +11,7 @@ use super::{Key, Routine, Routines};
 use crate::ast::{Distinct, Expr, Query, QueryBody, Select, SelectItem, Statement};
 use crate::bind::Binder;
 use crate::catalog::cache::CatalogView;
-use crate::catalog::routine::{ArgDesc, is_open};
+use crate::catalog::routine::is_open;
 use crate::catalog::{Oid, TableDesc, TriggerDesc};
 use crate::expr::{Called, Program, Scalar};
 use crate::func::Volatility;
@@ -123,15 +123,7 @@ impl Session {
         })?;
         let outputs = described.args.iter().enumerate().filter(|(_, arg)| arg.mode.comes_out());
         let outputs = outputs.map(|(slot, _)| slot).collect();
-        let shown_type = |arg: &ArgDesc| {
-            let domain = arg.domain.and_then(|oid| settings.text.domain_name(oid));
-            domain.unwrap_or_else(|| settings.text.type_name(arg.ty.kind))
-        };
-        let types: Vec<String> = described.inputs().map(shown_type).collect();
-        let shown = match code.is_sql {
-            true => format!("SQL function \"{}\"", desc.name),
-            false => format!("PL/pgSQL function {}({})", desc.name, types.join(",")),
-        };
+        let shown = code.shown(called, &settings.text);
         Ok(Arc::new(Routine {
             ready: code.fragments.iter().map(|_| Default::default()).collect(),
             code,

@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use super::call::check_fields;
 use super::cursors::bound_name;
-use super::frame::{Block, Frame, Loop, Pause, Shape};
+use super::frame::{Block, Frame, Pause, Shape};
 use super::rows::{Output, Rows};
 use super::value::Typed;
-use super::{INVALID_END, NO_DATA_FOUND, NO_RETURN, RAISED, TOO_MANY_ROWS};
+use super::{INVALID_END, NO_DATA_FOUND, TOO_MANY_ROWS};
 use crate::ast::Statement;
 use crate::error::Fields;
 use crate::expr::Called;
 use crate::plan::{Planned, Utility, with_stack};
 use crate::plpgsql::{
-    Code, Destination, Diagnostic, Level, Raise, RaiseOption, Source, Step, Target, call_targets, state_named,
+    Code, Destination, Diagnostic, Level, Loop, Raise, Source, Step, Target, call_targets, case_not_found,
+    no_return, nothing_to_go_over, raised_again,
 };
 use crate::session::{Session, Severity};
 use crate::types::{Array, Datum, Field, Repr, Type, TypeKind, text_of};
@@ -48,20 +49,8 @@ impl Session {
     }
 
     /// Goes on with the handler of an error, or fails with it.
-    async fn handle(&mut self, frame: &mut Frame, mut error: SqlError) -> Result<()> {
-        let (line, what) = frame.routine.code.lines[frame.at];
-        let shown = &frame.routine.shown;
-        let place = match (line, what) {
-            (0, _) => shown.clone(),
-            (line, "statement") => format!("{shown} statement {line}"),
-            (line, what) if what.starts_with("during") => format!("{shown} line {line} {what}"),
-            (line, what) => format!("{shown} line {line} at {what}"),
-        };
-        let context = match &error.fields().context {
-            Some(inner) => format!("{inner}\n{place}"),
-            None => place,
-        };
-        error = error.context(context);
+    async fn handle(&mut self, frame: &mut Frame, error: SqlError) -> Result<()> {
+        let error = frame.routine.code.placed(error, &frame.routine.shown, frame.at);
         // A conflict is for the whole statement around to begin again, and a session that must end does not go on.
         let may_go_on = !error.fields().retryable && error.state() != SqlState::ADMIN_SHUTDOWN;
         while let Some(block) = frame.blocks.pop().filter(|_| may_go_on) {
@@ -112,25 +101,12 @@ impl Session {
                 }
             }
             Step::Count { number, slot, from, to, by, reverse, end } => {
-                let mut bounds = [0; 3];
-                let parts = [("lower bound", Some(*from)), ("upper bound", Some(*to)), ("BY value", *by)];
-                for (bound, (name, fragment)) in bounds.iter_mut().zip(parts) {
-                    let Some(fragment) = fragment else {
-                        *bound = 1;
-                        continue;
-                    };
-                    let value = self.plain_value(frame, fragment).await?;
-                    *bound = value.as_i64().ok_or_else(|| {
-                        let message = format!("{name} of FOR loop cannot be null");
-                        SqlError::new(SqlState::NULL_NOT_ALLOWED, message)
-                    })?;
-                }
-                let [from, to, by] = bounds;
-                if by <= 0 {
-                    let message = "BY value of FOR loop must be greater than zero";
-                    return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
-                }
-                let (counting, first) = Loop::count(from, to, if *reverse { -by } else { by });
+                let (from, to) = (self.plain_value(frame, *from).await?, self.plain_value(frame, *to).await?);
+                let by = match by {
+                    Some(by) => self.plain_value(frame, *by).await?,
+                    None => Datum::Int4(1),
+                };
+                let (counting, first) = Loop::count([from, to, by], *reverse)?;
                 frame.loops[*number] = counting;
                 match first {
                     Some(first) => frame.put(*slot, Datum::Int4(first as i32)),
@@ -144,10 +120,7 @@ impl Session {
                 let typed = self.value(frame, *array).await?;
                 let items = match typed.value {
                     Datum::Array(array) => slices(&array, *slice)?,
-                    Datum::Null => {
-                        let message = "FOREACH expression must not be null";
-                        return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message));
-                    }
+                    Datum::Null => return Err(nothing_to_go_over()),
                     _ => {
                         let shown = self.derived().text.type_name(typed.shape.ty);
                         let message = format!("FOREACH expression must yield an array, not type {shown}");
@@ -218,8 +191,7 @@ impl Session {
                     || routine.desc.is_none();
                 if !is_fine {
                     let what = if routine.is_trigger { "trigger procedure" } else { "function" };
-                    let message = format!("control reached end of {what} without RETURN");
-                    return Err(SqlError::new(NO_RETURN, message));
+                    return Err(no_return(what));
                 }
                 self.return_outputs(frame);
                 return Ok(true);
@@ -335,10 +307,7 @@ impl Session {
             Step::Handled => {
                 frame.errors.pop();
             }
-            Step::CaseNotFound => {
-                return Err(SqlError::new(SqlState(*b"20000"), "case not found")
-                    .hint("CASE statement is missing ELSE part."));
-            }
+            Step::CaseNotFound => return Err(case_not_found()),
             Step::Open(slot, source, scroll) => self.open_variable(frame, *slot, source, *scroll).await?,
             Step::Fetch(slot, movement, into) => {
                 self.fetch_variable(frame, *slot, movement, into.as_ref()).await?;
@@ -689,71 +658,15 @@ impl Session {
     /// RAISE.
     async fn raise(&mut self, frame: &mut Frame, raise: &Raise) -> Result<()> {
         if raise.is_again {
-            let message = "RAISE without parameters cannot be used outside an exception handler";
-            let state = SqlState(*b"0Z002");
-            return Err(frame.errors.last().cloned().unwrap_or_else(|| SqlError::new(state, message)));
+            return Err(raised_again(&frame.errors));
         }
-        let mut state = raise.condition.as_ref().map(|(state, _)| *state);
-        let mut message = raise.condition.as_ref().map(|(_, name)| name.clone());
-        if let Some(format) = &raise.format {
-            let mut text = String::with_capacity(format.len());
-            let (mut rest, mut args) = (format.as_str(), raise.args.iter());
-            while let Some(at) = rest.find('%') {
-                text.push_str(&rest[..at]);
-                rest = &rest[at + 1..];
-                if let Some(after) = rest.strip_prefix('%') {
-                    text.push('%');
-                    rest = after;
-                    continue;
-                }
-                let arg = args.next().expect("there are as many as places");
-                let Typed { value, shape } = self.value(frame, *arg).await?;
-                text.push_str(text_of(&value, shape.ty, &frame.eval.text).as_deref().unwrap_or("<NULL>"));
-            }
-            message = Some(text + rest);
+        let mut texts = Vec::new();
+        for fragment in raise.fragments() {
+            let Typed { value, shape } = self.value(frame, fragment).await?;
+            texts.push(text_of(&value, shape.ty, &frame.eval.text));
         }
-        let mut given = Vec::with_capacity(raise.options.len());
-        for (option, value) in &raise.options {
-            let value = self.plain_value(frame, *value).await?;
-            let Some(text) = value.as_str() else {
-                let message = "RAISE statement option cannot be null";
-                return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message));
-            };
-            match option {
-                RaiseOption::State => {
-                    let code = text.as_bytes().try_into().ok().map(SqlState);
-                    let found = state_named(text).or(code);
-                    state = Some(found.ok_or_else(|| {
-                        let message = format!("unrecognized exception condition \"{text}\"");
-                        SqlError::new(SqlState::UNDEFINED_OBJECT, message)
-                    })?);
-                }
-                RaiseOption::Message => message = Some(text.to_owned()),
-                _ => given.push((*option, text.to_owned())),
-            }
-        }
-        let is_error = raise.level == Level::Exception;
-        let state = state.unwrap_or(match raise.level {
-            Level::Exception => RAISED,
-            Level::Warning => SqlState::WARNING,
-            _ => SqlState::SUCCESS,
-        });
-        let mut raised = SqlError::new(state, message.unwrap_or_else(|| state.as_str().to_owned()));
-        let fields = raised.fields_mut();
-        for (option, text) in given {
-            let field = match option {
-                RaiseOption::Detail => &mut fields.detail,
-                RaiseOption::Hint => &mut fields.hint,
-                RaiseOption::Column => &mut fields.column,
-                RaiseOption::Constraint => &mut fields.constraint,
-                RaiseOption::DataType => &mut fields.datatype,
-                RaiseOption::Table => &mut fields.table,
-                RaiseOption::Schema => &mut fields.schema,
-                RaiseOption::State | RaiseOption::Message => unreachable!("taken above"),
-            };
-            *field = Some(text);
-        }
-        if is_error {
+        let raised = raise.raised(texts)?;
+        if raise.level == Level::Exception {
             return Err(raised);
         }
         let severity = match raise.level {
