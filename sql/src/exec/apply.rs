@@ -1,5 +1,6 @@
 //! Subqueries in expressions: a subplan run for each input row gives one more column.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_kv::seam::BoxFuture;
@@ -190,6 +191,8 @@ pub struct ApplyPlan {
     /// Each row is returned by itself, as what the subquery does matters: it locks, and whoever wants one row wants
     /// one lock.
     pub one_by_one: bool,
+    /// The subquery comes to the same for the same values of its slots.
+    pub remembers: bool,
     /// Type of the appended column.
     pub ty: TypeKind,
 }
@@ -199,6 +202,66 @@ struct Apply {
     meters: Meters,
     input: Portions,
     once: Once,
+    /// Absent where it is of no use.
+    known: Option<Known>,
+}
+
+/// Bytes of what an apply remembers at most.
+const MOST_KNOWN: usize = 1 << 18;
+
+/// What a subquery came to for earlier rows.
+#[derive(Default)]
+struct Known {
+    values: BTreeMap<Vec<SlotValue>, Datum>,
+    bytes: usize,
+    /// How often it was of use.
+    hits: usize,
+}
+
+/// A value that nothing can tell from an equal one, as it could 1.0 from 1.00.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SlotValue {
+    Null,
+    Integer(i64),
+    Text(String),
+}
+
+impl Apply {
+    /// The subquery's value for a row, for which it runs only if it has not for the same values of its slots.
+    async fn remembered(&mut self, row: &[Datum], cx: &mut Context<'_>) -> Result<Datum> {
+        let subquery = &self.plan.subquery;
+        set_slots(&subquery.slots, cx, row)?;
+        let mut bytes = VALUE_BYTES;
+        let key = subquery.slots.iter().map(|(slot, _)| {
+            let value = &cx.eval.outer[*slot];
+            bytes += VALUE_BYTES + value.heap_size();
+            match value {
+                Datum::Null => Some(SlotValue::Null),
+                Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => value.as_i64().map(SlotValue::Integer),
+                Datum::Text(text) => Some(SlotValue::Text(text.to_string())),
+                _ => None,
+            }
+        });
+        let key: Option<Vec<SlotValue>> = key.collect();
+        if let (Some(known), Some(key)) = (&mut self.known, &key)
+            && let Some(value) = known.values.get(key)
+        {
+            known.hits += 1;
+            return Ok(value.clone());
+        }
+        let found = Found { values: subquery.run(&self.meters, cx).await?, places: None };
+        let value = subquery.combine(&found, None, cx)?;
+        bytes += value.heap_size();
+        match (&mut self.known, key) {
+            (Some(known), Some(key)) if known.bytes + bytes <= MOST_KNOWN => {
+                known.bytes += bytes;
+                known.values.insert(key, value.clone());
+            }
+            (Some(known), Some(_)) if known.hits > 0 => {}
+            _ => self.known = None,
+        }
+        Ok(value)
+    }
 }
 
 /// The rows of an input, as they come or one by one.
@@ -216,6 +279,7 @@ impl Plan for Arc<ApplyPlan> {
             meters: meters.clone(),
             input: Portions::new(self.input.open(meters), self.one_by_one),
             once: None,
+            known: self.remembers.then(Known::default),
         })
     }
 }
@@ -252,6 +316,10 @@ impl Operator for Apply {
             let mut row = Vec::new();
             for i in 0..batch.rows {
                 read_row(&batch, i, &mut row);
+                if self.known.is_some() && batch.rows > 1 {
+                    column.push(&self.remembered(&row, cx).await?);
+                    continue;
+                }
                 let left = plan.left.as_ref().map(|left| left.eval_row(cx.eval, &row)).transpose()?;
                 let value = plan.subquery.value(&mut self.once, left, &row, &self.meters, cx).await?;
                 column.push(&value);

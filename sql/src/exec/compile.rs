@@ -392,7 +392,7 @@ impl Compiler<'_> {
                 let residual = program(residual)?;
                 Arc::new(Arc::new(LookupJoinPlan::new(*kind, left, table, access, columns, residual)))
             }
-            Op::Apply { input, subplan, slots, kind } => {
+            Op::Apply { input, subplan, slots, kind, has_effects } => {
                 let input = self.node(input)?;
                 let left = match kind {
                     ApplyKind::Quantified { left, .. } => Some(Program::compile(left)?),
@@ -400,7 +400,8 @@ impl Compiler<'_> {
                 };
                 let subquery = self.subquery(subplan, slots, kind)?;
                 let (one_by_one, ty) = (waits(subplan), kinds[kinds.len() - 1]);
-                Arc::new(Arc::new(ApplyPlan { input, subquery, left, one_by_one, ty }))
+                let remembers = !has_effects && !slots.is_empty() && left.is_none();
+                Arc::new(Arc::new(ApplyPlan { input, subquery, left, one_by_one, remembers, ty }))
             }
             Op::Conditional { input, subqueries, value } => Arc::new(Arc::new(ConditionalPlan {
                 input: self.node(input)?,

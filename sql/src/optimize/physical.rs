@@ -78,12 +78,13 @@ impl Builder<'_> {
                     Subquery::Exists => Wish { order: Vec::new(), limit: Some(1.0) },
                     _ => Wish::default(),
                 };
+                let has_effects = super::walk::has_effects(&subplan);
                 let subplan = self.build(*subplan, &wanted).node;
                 let runs = if slots.is_empty() { 1.0 } else { input.node.rows.max(1.0) };
                 let Ordered { node, order, fixed } = input;
                 let (rows, cost) = (node.rows, node.cost + runs * subplan.cost);
-                let op =
-                    Op::Apply { input: Box::new(node), subplan: Box::new(subplan), slots, kind: kind.into() };
+                let (input, subplan) = (Box::new(node), Box::new(subplan));
+                let op = Op::Apply { input, subplan, slots, kind: kind.into(), has_effects };
                 Ordered { node: Node { op, schema, rows, cost }, order, fixed }
             }
             logical::Op::Conditional { input, subqueries, value } => {

@@ -460,6 +460,8 @@ pub enum Op {
         slots: Vec<(usize, Scalar)>,
         /// What is appended.
         kind: ApplyKind,
+        /// It matters how often the subplan runs.
+        has_effects: bool,
     },
     /// Appends the value of an expression, whose subqueries run only where its evaluation comes to them.
     Conditional {
