@@ -8,6 +8,7 @@ use super::role::is_identity;
 use super::settings::{Modes, Settings};
 use super::{ResultSink, Session, Severity};
 use crate::ast::TransactionModes;
+use crate::expr::SessionView;
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
@@ -26,6 +27,9 @@ impl Session {
     /// Changes a setting; `None`: to its value at the session's start.
     pub(super) async fn set(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
         self.ensure_transaction();
+        if name.eq_ignore_ascii_case("seed") {
+            return value.map_or(Ok(()), |value| self.set_seed(value));
+        }
         match self.settings.mode(name, value)? {
             Some(modes) => self.set_modes(&modes).await,
             None if is_identity(name) => self.set_identity(name, value, local).await,
@@ -36,6 +40,18 @@ impl Session {
                 Ok(())
             }
         }
+    }
+
+    /// SET seed is `setseed`, and no setting: nothing takes it back.
+    fn set_seed(&mut self, value: &str) -> Result<()> {
+        let message = match value.trim().parse::<f64>() {
+            Ok(seed) if (-1.0..=1.0).contains(&seed) => return self.derived().view.set_seed(seed),
+            Ok(seed) if !seed.is_nan() => {
+                format!("{seed} is outside the valid range for parameter \"seed\" (-1 .. 1)")
+            }
+            _ => format!("invalid value for parameter \"seed\": \"{value}\""),
+        };
+        Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message))
     }
 
     /// RESET ALL.
