@@ -89,7 +89,7 @@ impl Leaseholder {
     /// Proposes what was gathered. No two have a key in common.
     pub(super) async fn end_together(&self, endings: Vec<Ending>) {
         let (ranges, mut entries) = (ranges_of(&self.store), Vec::<Shared>::new());
-        for Ending { mut effects, is_applied } in endings {
+        for Ending { effects, is_applied } in endings {
             let place = ranges.as_ref().ok().map(|ranges| effects.place(ranges.firsts()).expect(OWN));
             let Some((place, _)) = place.filter(|(lowest, highest)| lowest == highest) else {
                 // Nobody may wait any more.
@@ -102,9 +102,7 @@ impl Leaseholder {
             match entries.iter_mut().find(has_room) {
                 Some(entry) => {
                     entry.bytes += bytes;
-                    entry.effects.writes.append(&mut effects.writes);
-                    entry.effects.locks.append(&mut effects.locks);
-                    entry.effects.local.append(&mut effects.local);
+                    join(&mut entry.effects, effects);
                     entry.are_applied.push(is_applied);
                 }
                 None => entries.push(Shared { place, bytes, effects, are_applied: vec![is_applied] }),
@@ -197,6 +195,16 @@ impl Leaseholder {
         }
         Ok(())
     }
+}
+
+/// Adds effects on other keys. Each field is named, so that none is lost that is added later.
+fn join(all: &mut Effects, more: Effects) {
+    let Effects { format, writes, locks, resolves, local, thresholds, clears, loads } = more;
+    let is_by_key = resolves.is_empty() && thresholds.is_none() && clears.is_empty() && loads.is_empty();
+    assert!(is_by_key && format == all.format, "only what is written key by key is the same in any order");
+    all.writes.extend(writes);
+    all.locks.extend(locks);
+    all.local.extend(local);
 }
 
 fn tell_all(senders: Vec<oneshot::Sender<bool>>, outcome: bool) {
