@@ -185,8 +185,25 @@ async fn keep_alive(weak: Weak<Inner>, mut file: SupportFile) {
     }
 }
 
-/// When a store asks each other one next, monotonic nanoseconds.
-type Turns = BTreeMap<NodeId, u64>;
+/// When a store asks each other one.
+type Turns = BTreeMap<NodeId, Turn>;
+
+#[derive(Default)]
+struct Turn {
+    /// Monotonic nanoseconds of the next request.
+    next: u64,
+    /// Requests since anybody was last heard.
+    asked: u32,
+}
+
+impl Turn {
+    /// Whether the store may have gone deaf: then it asks only for a sign of life, and not that a promise be prolonged, which would keep
+    /// others from replacing it. Requests are counted and not time, so that a store which stood still itself has no doubts; and it
+    /// loses nothing by others that are slow, as it asks again as soon as it hears one of them.
+    fn is_in_doubt(&self) -> bool {
+        self.asked > 1
+    }
+}
 
 /// Asks those for support whose turn it is; how long until it is the next one's.
 fn ask_in_turn(inner: &Inner, turns: &mut Turns) -> Duration {
@@ -195,14 +212,17 @@ fn ask_in_turn(inner: &Inner, turns: &mut Turns) -> Duration {
     turns.retain(|peer, _| peers.contains(peer));
     let mut next_ask = now.nanos + heartbeat.as_nanos() as u64;
     for peer in &*peers {
-        let next = turns.entry(*peer).or_insert(0);
-        if now.nanos >= *next {
-            *next = now.nanos + heartbeat.as_nanos() as u64;
+        let turn = turns.entry(*peer).or_default();
+        if now.nanos >= turn.next {
+            turn.next = now.nanos + heartbeat.as_nanos() as u64;
             if !inner.cluster.is_hung(now.nanos) {
-                send(inner, *peer, &inner.cluster.terms.read().ask(*peer, now));
+                turn.asked = turn.asked.saturating_add(1);
+                let ask = inner.cluster.terms.read().ask(*peer, now);
+                let heard_until = if turn.is_in_doubt() { 0 } else { ask.heard_until };
+                send(inner, *peer, &LivenessMessage { heard_until, ..ask });
             }
         }
-        next_ask = next_ask.min(*next);
+        next_ask = next_ask.min(turn.next);
     }
     Duration::from_nanos(next_ask - now.nanos)
 }
@@ -233,6 +253,11 @@ async fn change_terms(
             tolerated / 1000
         ));
     }
+    if !frames.is_empty() {
+        for turn in turns.values_mut() {
+            *turn = Turn { next: if turn.is_in_doubt() { 0 } else { turn.next }, asked: 0 };
+        }
+    }
     let mut answers = BTreeMap::new();
     // Any store of the cluster may ask: it may have been given a replica that this one has not heard of.
     for (from, frame) in frames {
@@ -261,11 +286,11 @@ async fn change_terms(
     // four, and fewer wake-ups.
     let (now, heartbeat) = (inner.now_for_liveness(), inner.config.liveness.heartbeat.as_nanos() as u64);
     for (to, answer) in &mut answers {
-        if let Some(next) = turns.get_mut(to)
-            && *next <= now.nanos + heartbeat / 2
+        if let Some(turn) = turns.get_mut(to)
+            && turn.next <= now.nanos + heartbeat / 2
             && !inner.cluster.is_hung(now.nanos)
         {
-            *next = now.nanos + heartbeat * 5 / 4;
+            *turn = Turn { next: now.nanos + heartbeat * 5 / 4, asked: 1 };
             *answer = terms.ask_too(*to, *answer, now);
         }
     }

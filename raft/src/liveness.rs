@@ -31,7 +31,8 @@ const FORMAT: u32 = 1;
 const KEPT_AHEAD: u32 = 4;
 
 /// A promise ends at most so many heartbeats later than the one that its store is known to have heard of. So one that has gone deaf
-/// is rid of its leases within a second, and one whose answers take two heartbeats keeps them.
+/// to its voters is rid of its leases within a second, and one whose answers take two heartbeats keeps them. One that hears nobody at
+/// all notices that itself, and sooner ([`crate::cluster`]).
 const UNHEARD: u32 = 3;
 
 /// How long a measurement of an offset counts.
@@ -58,7 +59,7 @@ pub struct LivenessMessage {
     /// Monotonic nanoseconds of the sender of the request.
     #[prost(uint64, tag = "6")]
     pub asked_nanos: u64,
-    /// Until when the sender of the request knows to be supported, in the epoch it asks for; zero: not.
+    /// Until when the sender of the request knows to be supported, in the epoch it asks for; zero: not, or it may be deaf.
     #[prost(uint64, tag = "7")]
     pub heard_until: u64,
     /// What the request had as `asked_nanos` that this answers.

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_kv::sim::SimRng;
+use cairn_kv::sim::{Link, SimRng};
+use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Faults, RangeId};
 
 use support::world::World;
@@ -218,6 +219,74 @@ fn each_crew_is_served_again_within_a_second_and_all_know_by_whom() {
 #[test]
 fn elections_come_to_an_end_where_syncs_are_slow() {
     search(100, 5_000);
+}
+
+/// It goes on asking for support, for one heartbeat longer than a dead one.
+#[test]
+fn a_leader_that_hears_nobody_is_replaced_nearly_as_soon_as_a_dead_one() {
+    let mut longest = 0;
+    for seed in support::seeds(20) {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            world.sleep(1_000 + seed * 13 % 200).await;
+            (0..NODES).filter(|node| *node != leader).for_each(|other| world.cut(other, leader));
+            let begun = world.now_ms();
+            world.replaced(leader, 2_000).await;
+            longest = longest.max(world.now_ms() - begun);
+        });
+    }
+    println!("{longest} ms");
+    assert!(longest <= 750, "after {longest} ms");
+}
+
+/// What a busy machine or a long way does to a cluster in which nothing has failed.
+#[derive(Clone, Copy, Debug)]
+enum Strain {
+    FollowersStand,
+    LeaderStands,
+    AllStand,
+    SlowSyncs,
+    SlowLinks,
+}
+
+#[test]
+fn a_leader_keeps_its_lease_among_stores_that_are_only_slow() {
+    use Strain::{AllStand, FollowersStand, LeaderStands, SlowLinks, SlowSyncs};
+    let mut deposed = Vec::new();
+    for strain in [FollowersStand, LeaderStands, AllStand, SlowSyncs, SlowLinks] {
+        for seed in support::seeds(4) {
+            let (world, rng) = (World::new(seed, Faults::default()), SimRng::stream(seed, "strain"));
+            world.run(async {
+                let leader = world.up().await;
+                world.sleep(1_000).await;
+                let lease = || world.store(leader).expect("it runs").lease(FIRST_RANGE);
+                let before = lease();
+                for _ in 0..20 {
+                    for (node, stalls) in world.stalls.iter().enumerate() {
+                        match strain {
+                            FollowersStand if node == leader => {}
+                            LeaderStands if node != leader => {}
+                            FollowersStand | LeaderStands | AllStand => stalls.process.shut(),
+                            SlowSyncs => stalls.slowness.store(150, Ordering::Relaxed),
+                            SlowLinks => {
+                                let slow = Link { delay_nanos: (60_000_000, 120_000_000), ..Link::default() };
+                                let from = world.ids[node];
+                                world.ids.iter().for_each(|to| world.network.set_link(from, *to, slow));
+                            }
+                        }
+                    }
+                    world.sleep(rng.between(100, 350)).await;
+                    world.stalls.iter().for_each(|stalls| stalls.process.open());
+                    world.sleep(rng.between(150, 400)).await;
+                }
+                if lease() != before {
+                    deposed.push((strain, seed));
+                }
+            });
+        }
+    }
+    assert!(deposed.is_empty(), "{deposed:?}");
 }
 
 /// The bound of its clock is not put as far ahead as if each sync took so long.
