@@ -397,6 +397,11 @@ impl Store {
         }
     }
 
+    /// How far the clocks of nodes may be off from each other.
+    pub fn max_offset(&self) -> Duration {
+        Duration::from_micros(self.inner.config.liveness.max_offset_micros)
+    }
+
     /// Takes over another node's reading of its clock; false for one that no clock within its limits can show.
     pub fn observe(&self, seen: Timestamp) -> bool {
         if self.is_alone() {

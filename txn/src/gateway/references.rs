@@ -12,7 +12,6 @@
 //! long as the transaction does not delete it itself, nor goes back.
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use hashbrown::HashTable;
 
@@ -93,7 +92,9 @@ impl Txn {
             .collect();
         let are_locked = locks.len() == wanted.len();
         let now = if self.db.is_apart() {
-            Box::pin(self.lock_over_crews(locks)).await?
+            Box::pin(self.lock_over_crews(locks)).await?;
+            // Above whatever was committed there by those who had the locks before.
+            Box::pin(self.draw_over_keys(&wanted)).await?
         } else {
             let Parts { participant, asking, locks: held, .. } = self.parts();
             participant.lock_to_read(&asking, held, locks, &wanted).await?
@@ -120,11 +121,8 @@ impl Txn {
         Ok(found)
     }
 
-    /// Locks objects, wherever they are. Returns a timestamp above whatever was committed by those who had the locks before.
-    async fn lock_over_crews(
-        &mut self,
-        mut locks: Vec<(Bytes, LockStrength)>,
-    ) -> Result<Timestamp, TxnError> {
+    /// Locks objects, wherever they are.
+    async fn lock_over_crews(&mut self, mut locks: Vec<(Bytes, LockStrength)>) -> Result<(), TxnError> {
         while let Some((first, _)) = locks.first() {
             self.turn_to(first)?;
             let is_of_other = |(key, _): &(Bytes, LockStrength)| self.db.captain_of(key) != self.captain;
@@ -134,7 +132,7 @@ impl Txn {
             let lock = participant.lock_objects(&asking, held, std::mem::replace(&mut locks, rest));
             unless_in_circle(asking.db, asking.options, lock).await?;
         }
-        self.draw_over_crews(true).await
+        Ok(())
     }
 
     /// Whether a key will certainly exist when this transaction commits.

@@ -12,16 +12,21 @@
 //! - The other levels cannot move a snapshot that was read at, and draw it above the clocks of all; but for a statement of READ COMMITTED on one row.
 //! - What was planned without locks has it drawn under the watch of whoever draws it ([`super::catalog`]).
 //!
+//! **Above all clocks, without all leaseholders.** They are asked at once, but waited for only as long as clocks may be off from each other. After that time the clock of
+//! any one has passed what each showed before it, as no hybrid clock is ahead of all wall clocks: so the present one alone draws then, under its watch. A crew
+//! without a leaseholder costs those who do not touch it this time, and fails nobody. It is the bound on which leases rest (R10, R11).
+//!
 //! None of this rests on what the gateway has heard of crews: each answer says whether the leaseholder lacks keys, and since when it has its own ([`super::there`]).
 //!
 //! So transactions are serializable, and real time is kept between those that share a key or a gateway: between others nothing says
 //! who came first.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_raft::RangeId;
+use cairn_raft::{RangeId, Ranges};
 use futures_util::future::join_all;
 
 use super::held_locks::HeldLocks;
@@ -215,23 +220,43 @@ impl Txn {
 
     /// A timestamp above the clock of the present leaseholder, or of all.
     pub(crate) async fn draw_over_crews(&self, of_all: bool) -> Result<Timestamp, TxnError> {
+        if of_all {
+            let store = self.db.store();
+            let mut offset = store.env().runtime.sleep(store.max_offset());
+            // Together they have all keys, or there is a crew that is not known here.
+            let all = |known: &Ranges| with_keys(known, known.captains().iter().copied());
+            tokio::select! {
+                biased;
+                drawn = self.draw_at(all) => match drawn {
+                    Err(TxnError::Retry { .. }) => unless_canceled(&self.options.cancel, offset).await?,
+                    drawn => return drawn,
+                },
+                () = &mut offset => {}
+            }
+        }
+        self.draw_at(|_| vec![(self.captain, Vec::new())]).await
+    }
+
+    /// A timestamp above the clocks of those who have some keys, which are not none.
+    pub(crate) async fn draw_over_keys(&self, keys: &[Bytes]) -> Result<Timestamp, TxnError> {
+        self.draw_at(|known| {
+            let captain_of = |key: &Bytes| known.find(key).expect("they have all keys").captain();
+            with_keys(known, keys.iter().map(captain_of).collect::<BTreeSet<_>>())
+        })
+        .await
+    }
+
+    /// The greatest of the timestamps that some leaseholders draw, who are `chosen` by what is known of ranges.
+    async fn draw_at(&self, chosen: impl Fn(&Ranges) -> Vec<Drawer>) -> Result<Timestamp, TxnError> {
         let (db, cancel, expected) = (&self.db, &self.options.cancel, self.expected);
         loop {
             let known = db.store().known();
-            // By the same knowledge as their keys: else those of one that has just ended are asked of nobody.
-            let captains = if of_all { known.captains() } else { std::slice::from_ref(&self.captain) };
-            let crews: Vec<_> = captains.iter().map(|captain| db.crew(*captain)).collect();
-            // Together they have all keys, or there is a crew that is not known here.
-            let keys = |captain| if of_all { known.of_crew(captain) } else { Vec::new() };
-            let expected_at = |captain| expected.map(|planned| db.expected_at(captain, planned));
-            let draws = crews
-                .iter()
-                .map(|crew| crew.draw(db.node, keys(crew.captain), expected_at(crew.captain), cancel));
+            let draws = chosen(&known).into_iter().map(|(captain, keys)| async move {
+                let expected = expected.map(|planned| db.expected_at(captain, planned));
+                db.crew(captain).draw(db.node, keys, expected, cancel).await
+            });
             let drawn: Result<Vec<Timestamp>, TxnError> = join_all(draws).await.into_iter().collect();
-            if of_all
-                && matches!(drawn, Err(TxnError::Retry { .. }))
-                && !Arc::ptr_eq(&known, &db.store().known())
-            {
+            if matches!(drawn, Err(TxnError::Retry { .. })) && !Arc::ptr_eq(&known, &db.store().known()) {
                 continue;
             }
             // Rows may have been shown, and mostly it is only a new tenure, or one that was not met before.
@@ -255,4 +280,12 @@ impl Txn {
         self.read_ts = upto;
         Ok(())
     }
+}
+
+/// The captain of a crew whose leaseholder is to draw a timestamp, and spans that this one must have for it.
+type Drawer = (RangeId, Vec<(Bytes, Bytes)>);
+
+/// Captains and their keys by the same knowledge: else those of a crew that has just ended are asked of nobody.
+fn with_keys(known: &Ranges, captains: impl IntoIterator<Item = RangeId>) -> Vec<Drawer> {
+    captains.into_iter().map(|captain| (captain, known.of_crew(captain))).collect()
 }

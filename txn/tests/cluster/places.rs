@@ -6,7 +6,8 @@ use bytes::Bytes;
 use cairn_kv::seam::NodeId;
 use cairn_kv::sim::Link;
 use cairn_raft::command::ReplicaRole;
-use cairn_txn::{CancelToken, Db, DbConfig, Isolation, TxnError, TxnOptions};
+use cairn_raft::store::FIRST_RANGE;
+use cairn_txn::{CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TxnError, TxnOptions};
 
 use super::cluster::{Cluster, MOST_OFF_MICROS, id, is_retried};
 use super::{bytes, gap, open_loop, put, put_again};
@@ -293,8 +294,10 @@ fn a_crew_whose_nodes_stay_down_stops_no_other_after_all_were() {
             cluster.server_of(key.as_bytes(), 3_000).await;
         }
         for node in 0..2 {
-            let found = at(&cluster, node, |db| get_all(db, Isolation::Serializable, &["a", "t", "x"])).await;
-            assert_eq!(found.expect("read"), vec![Some(bytes("1")); 3]);
+            for isolation in LEVELS {
+                let found = at(&cluster, node, |db| get_all(db, isolation, &["a", "t", "x"])).await;
+                assert_eq!(found.expect("read"), vec![Some(bytes("1")); 3], "{isolation:?}");
+            }
             at(&cluster, node, |db| async move { put(&db, "b", "2").await }).await.expect("written");
             let lost = at(&cluster, node, |db| get_all(db, Isolation::Serializable, &["k"])).await;
             assert!(lost.is_err(), "{lost:?}");
@@ -305,6 +308,99 @@ fn a_crew_whose_nodes_stay_down_stops_no_other_after_all_were() {
         cluster.sleep_ms(2_000).await;
         let found = at(&cluster, 0, |db| get_all(db, Isolation::RepeatableRead, &["b", "k"])).await;
         assert_eq!(found.expect("read"), [Some(bytes("2")), Some(bytes("1"))]);
+    });
+}
+
+#[test]
+fn a_crew_without_a_quorum_stops_nobody_who_does_not_touch_it() {
+    let cluster = five(0);
+    cluster.run(async {
+        seat_all(&cluster).await;
+        at(&cluster, 0, |db| put_all(db, Isolation::Serializable, "1".into())).await.expect("written");
+        // Its leaseholder stays, and can confirm nothing.
+        for (key, node) in [(b"k", 2), (b"t", 0)] {
+            while cluster.server_of(key, 1_000).await != node {
+                cluster.cede_key(key, node).await;
+                cluster.sleep_ms(5).await;
+            }
+        }
+        cluster.sleep_ms(500).await;
+        cluster.crash(3);
+        cluster.crash(4);
+        cluster.sleep_ms(1_000).await;
+        for (node, isolation) in (0..3).flat_map(|node| LEVELS.map(|isolation| (node, isolation))) {
+            let begun = cluster.now_ms();
+            let refers = move |db: Arc<Db>| async move {
+                let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
+                let found = [txn.get(b"a").await?, txn.get(b"t").await?];
+                assert_eq!(found, [Some(bytes("1")), Some(bytes("1"))]);
+                let exist = txn.refer_to(&[bytes("t"), bytes("u"), bytes("x")], Vec::new()).await?;
+                assert_eq!(exist, [true, false, true]);
+                txn.put(bytes("b"), bytes("2")).await?;
+                txn.commit().await
+            };
+            at(&cluster, node, refers).await.unwrap_or_else(|error| panic!("{node}, {isolation:?}: {error}"));
+            let took = cluster.now_ms() - begun;
+            let most = if isolation == Isolation::Serializable { 50 } else { 150 };
+            assert!(took <= most, "{node}, {isolation:?}: {took} ms");
+        }
+        let lost = at(&cluster, 0, |db| get_all(db, Isolation::RepeatableRead, &["a", "k"])).await;
+        assert!(matches!(lost, Err(TxnError::Unavailable(_))), "{lost:?}");
+    });
+}
+
+#[test]
+fn a_snapshot_that_a_leaseholder_had_no_say_in_has_what_that_acknowledged_before() {
+    for (seed, isolation) in (0..).zip([Isolation::ReadCommitted, Isolation::RepeatableRead]) {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            let reader = cluster.up().await;
+            let (writer, db) = ((reader + 1) % 3, cluster.db(reader).expect("it runs"));
+            cluster.split_apart(&bytes("m"), writer).await;
+            cluster.sleep_ms(1_000).await;
+            // The reader does not hear of its clock.
+            for node in [writer, (reader + 2) % 3] {
+                cluster.network.set_link(id(node), id(reader), Link { cut: true, ..Link::default() });
+            }
+            cluster.set_ahead(writer, MOST_OFF_MICROS);
+            at(&cluster, writer, |db| async move { put(&db, "t", "new").await }).await.expect("written");
+            let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
+            txn.get(b"a").await.expect("read");
+            cluster.network.heal();
+            assert_eq!(txn.get(b"t").await.expect("read"), Some(bytes("new")), "{isolation:?}");
+        });
+    }
+}
+
+#[test]
+fn a_gateway_that_does_not_know_whose_keys_are_is_refused_by_its_own_leaseholder() {
+    let cluster = five(0);
+    cluster.run(async {
+        seat_all(&cluster).await;
+        at(&cluster, 0, |db| put_all(db, Isolation::Serializable, "1".into())).await.expect("written");
+        cluster.sleep_ms(500).await;
+        for node in 0..5 {
+            at(&cluster, node, |db| async move { db.store().flush().await }).await.expect("flushes");
+            cluster.crash(node);
+        }
+        for node in 0..2 {
+            cluster.start(node).await;
+        }
+        // Nobody is there to tell of the crew of "k": its keys pass for the first one's, whose leaseholder lacks them.
+        let db = cluster.db(cluster.server_of(b"a", 3_000).await).expect("it runs");
+        assert_eq!(db.store().known().find(b"k").map(|range| range.captain()), Some(FIRST_RANGE));
+        let begin = || db.begin(TxnOptions::default());
+        assert!(is_retried(&begin().get(b"k").await));
+        assert!(is_retried(&begin().get_for_update(b"k").await));
+        assert!(is_retried(&begin().lock_some(&[bytes("k")], LockStrength::Exclusive, 1).await));
+        for searches in [false, true] {
+            let (mut txn, scan) = (begin(), Scan { start: bytes("k"), end: bytes("l"), reverse: false });
+            txn.pass_over(searches);
+            assert!(is_retried(&txn.scan(&scan, &mut |_, _| true).await), "{searches}");
+        }
+        let mut txn = begin();
+        txn.put(bytes("k"), bytes("2")).await.expect("buffered");
+        assert!(is_retried(&txn.commit().await));
     });
 }
 
