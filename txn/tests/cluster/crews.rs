@@ -1,12 +1,12 @@
 //! Transactions over crews that different nodes lead.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::sim::Link;
-use cairn_txn::{Db, DbConfig, Faults, Isolation, LockStrength, Progress, TxnError, TxnOptions};
+use cairn_txn::{CancelToken, Db, DbConfig, Faults, Isolation, LockStrength, Progress, TxnError, TxnOptions};
 use tokio::sync::Notify;
 
 use super::bytes;
@@ -541,5 +541,125 @@ fn a_session_is_in_no_circle_with_its_last_commit_whose_end_is_on_its_way() {
         };
         client(1).await;
         futures_util::join!(client(1), client(2));
+    });
+}
+
+/// Where a gateway's next commit over crews waits behind a step.
+#[derive(Default)]
+struct Hold {
+    has_come: Notify,
+    goes_on: Notify,
+}
+
+fn hold(db: &Db, step: Progress) -> Arc<Hold> {
+    let (hold, is_first) = (Arc::new(Hold::default()), AtomicBool::new(true));
+    let held = Arc::clone(&hold);
+    db.on_progress(Box::new(move |progress, _| {
+        let held = (progress == step && is_first.swap(false, Ordering::SeqCst)).then(|| Arc::clone(&held));
+        Box::pin(async move {
+            if let Some(held) = held {
+                held.has_come.notify_one();
+                held.goes_on.notified().await;
+            }
+        })
+    }));
+    hold
+}
+
+async fn within_a_second<T>(cluster: &Cluster, future: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        output = future => output,
+        () = cluster.sleep_ms(1_000) => panic!("seed {}: it waits for ever", cluster.outside.seed),
+    }
+}
+
+/// After a refusal in one round it could not be told that it has not committed.
+#[test]
+fn a_transaction_that_is_older_than_markers_are_kept_commits_beside_a_reader() {
+    let cluster = Cluster::new(1, DbConfig { marker_lag_micros: 1_000_000, ..DbConfig::default() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let db = cluster.db(0).expect("it runs");
+        let mut txn = db.begin(TxnOptions::default());
+        for key in KEYS {
+            txn.get_for_update(key.as_bytes()).await.expect("free");
+            txn.put(bytes(key), bytes("new")).await.expect("put");
+        }
+        put_blindly(Arc::clone(&db), &["b"]).await.expect("nobody is in its way");
+        cluster.sleep_ms(3_000).await;
+        db.collect_all_garbage(&CancelToken::default()).await.expect("collected");
+        let held = hold(&db, Progress::Prepared);
+        let reader = async {
+            held.has_come.notified().await;
+            let mut reader = db.begin(TxnOptions::default());
+            // It waits for what is latched by now.
+            let goes_on = async {
+                cluster.sleep_ms(10).await;
+                held.goes_on.notify_one();
+            };
+            futures_util::join!(reader.get(b"m"), goes_on).0.expect("readable");
+        };
+        futures_util::join!(txn.commit(), reader).0.expect("nothing has changed");
+    });
+}
+
+/// The verdict on its try waits for the other one's latch at the anchor, and that one for the intent that the try has laid elsewhere.
+#[test]
+fn a_refused_try_is_in_no_circle_with_who_has_its_anchor_latched() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let [tries, reads] = [0, 1].map(|node| cluster.db(node).expect("it runs"));
+        let (tried, other) = (hold(&tries, Progress::Prepared), hold(&reads, Progress::Prepared));
+        let mut txn = reads.begin(TxnOptions::default());
+        for key in [b"a", b"t"] {
+            txn.get(key).await.expect("readable");
+        }
+        txn.put(bytes("a"), bytes("other")).await.expect("put");
+        cluster.sleep_ms(10).await;
+        let commits = async {
+            tried.has_come.notified().await;
+            // So it commits above the try, and has to know what becomes of that.
+            cluster.sleep_ms(10).await;
+            reads.begin(TxnOptions::default()).get(b"a").await.expect("readable");
+            txn.commit().await
+        };
+        let meet = async {
+            other.has_come.notified().await;
+            tried.goes_on.notify_one();
+            cluster.sleep_ms(10).await;
+            other.goes_on.notify_one();
+        };
+        let all = async { futures_util::join!(put_blindly(Arc::clone(&tries), &["a", "t"]), commits, meet) };
+        let (blind, reading, ()) = within_a_second(&cluster, all).await;
+        blind.expect("it takes two rounds then");
+        reading.expect("nothing has come of the try");
+        assert_eq!(get_all_again(&tries).await, [Some(bytes("new")), None, Some(bytes("new"))]);
+    });
+}
+
+/// Nobody would raise them to the commit's timestamp, so that the anchor could wait for who waits for them.
+#[test]
+fn intents_that_a_new_leaseholder_finds_have_their_anchor_give_up() {
+    let cluster = Cluster::new(1, DbConfig { parallel_commit: false, ..DbConfig::default() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, next) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"m", 0).await);
+        let db = cluster.db(gateway).expect("it runs");
+        let held = hold(&db, Progress::Settled);
+        let moves = async {
+            held.has_come.notified().await;
+            while cluster.server_of(b"t", 1_000).await != next {
+                cluster.cede_key(b"t", next).await;
+                cluster.sleep_ms(5).await;
+            }
+            let found = within_a_second(&cluster, get_all_again(&db)).await;
+            held.goes_on.notify_one();
+            found
+        };
+        let (outcome, found) = futures_util::join!(put_blindly(Arc::clone(&db), &["a", "t"]), moves);
+        assert!(is_retried(&outcome), "{outcome:?}");
+        assert_eq!((found, get_all_again(&db).await), (vec![None; 3], vec![None; 3]));
     });
 }
