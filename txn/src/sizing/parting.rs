@@ -9,8 +9,10 @@
 //!
 //! **A crew ends** that nobody has asked for, or whose table is gone, when nothing is left in it. One that was made for size also does when it is far smaller than a cut
 //! leaves it: so one is undone that was interrupted before all ranges had followed their captain. It cannot be finished, as the two may be on other nodes by then.
+//! One that was made for load does when it is as small, and has long had far less to do than a cut leaves it: whether that was interrupted or the load has gone.
 //!
-//! It comes to rest: what is cut has something in it, and for size a quarter of what is large; what ends has nothing, or an eighth at most.
+//! It comes to rest: what is cut has something in it, and for size a quarter of what is large; what ends has nothing, or an eighth at most. Of load a cut
+//! leaves it half, and it ends with a sixteenth.
 //!
 //! **Transactions.** One that has locks on keys that leave cannot go on, as it could behind a lease that moves. So no crew is cut while a transaction has
 //! had locks there for a tenth of a look: those that are hit are short. And none joins another one while anybody has a lock in either.
@@ -40,6 +42,9 @@ use crate::{CancelToken, TxnError};
 
 /// Looks in a row in which a crew is busy before it is cut; looks of a tenure before a crew is taken for small.
 const SUSTAINED: u32 = 30;
+
+/// Looks in a row in which a crew that was made for load has little to do before it ends: a pause of its clients is not to undo the cut.
+const COLD: u32 = 20 * SUSTAINED;
 
 /// With so many crews none comes about by itself: the rest is for who asks.
 const MOST_UNASKED: usize = MOST_CREWS / 2;
@@ -87,6 +92,8 @@ impl Reaches {
 pub(super) struct Parting {
     /// Looks in a row in which it was busy, with commits of other nodes.
     busy: u32,
+    /// Looks in a row in which it had little to do.
+    cold: u32,
     /// Commits at the last look, and those of them that came from afar.
     commits: (u64, u64),
     /// Looks so far.
@@ -102,6 +109,7 @@ impl Parting {
         let before = std::mem::replace(&mut self.commits, now);
         let is_busy = per_second >= sizing.busy && 2 * (now.1 - before.1) >= now.0 - before.0;
         self.busy = if is_busy && sizing.parts_busy { self.busy.saturating_add(1) } else { 0 };
+        self.cold = if per_second <= sizing.busy / 16 { self.cold.saturating_add(1) } else { 0 };
     }
 
     /// Does what is due, if now is the time; whether anything is.
@@ -120,7 +128,7 @@ impl Parting {
         }
         // Ranges may still be about to follow their captain.
         let is_small = self.looks >= SUSTAINED && is_small(&chart.sizes(), sizing);
-        if let Some(captain) = heir(leaseholder, is_small)? {
+        if let Some(captain) = heir(leaseholder, is_small, self.cold >= COLD)? {
             let (gains, never) = (db.crew(captain), CancelToken::default());
             // Before the lease goes there: while it waited, it would be sent away for balance again and again.
             let is_unlocked = db.lock_table(&gains, &never).await?.is_empty();
@@ -158,14 +166,14 @@ impl Parting {
 }
 
 /// The captain of the crew before a leaseholder's, if that is of no use any more.
-fn heir(leaseholder: &Leaseholder, is_small: bool) -> Result<Option<RangeId>, TxnError> {
+fn heir(leaseholder: &Leaseholder, is_small: bool, is_cold: bool) -> Result<Option<RangeId>, TxnError> {
     let ranges = leaseholder.store.known();
     let captain = leaseholder.store.descriptor(leaseholder.captain);
     let Some(captain) = captain.filter(|captain| captain.boundary() != Boundary::Asked) else {
         return Ok(None);
     };
     let heir = ranges.before(&captain.start).map(|before| before.captain());
-    if is_small && captain.boundary() == Boundary::Size {
+    if is_small && (captain.boundary() == Boundary::Size || is_cold && captain.boundary() == Boundary::Load) {
         return Ok(heir);
     }
     for (start, end) in leaseholder.store.ranges().of_crew(captain.range) {

@@ -211,6 +211,34 @@ fn a_cut_that_was_left_half_made_is_undone() {
     });
 }
 
+#[test]
+fn a_cut_for_load_is_undone_once_its_crew_has_long_had_little_to_do() {
+    let cluster = Cluster::new(1, config(Sizing { busy: 16, parts_busy: false, ..Sizing::default() }));
+    cluster.run(async {
+        let node = cluster.up().await;
+        let db = cluster.db(node).expect("it runs");
+        cluster.on(node, write(Arc::clone(&db), rows('m', 10), Some("1"))).await.expect("it runs");
+        let (store, at) = (db.store(), bytes("m0003"));
+        store.split_for(&bytes("m0006"), Boundary::Load).await.expect("split");
+        let lease = store.lease(FIRST_RANGE).expect("it leads");
+        store.split_apart(&at, Boundary::Load, lease).await.expect("split");
+        let writes = async |key: &'static str, looks: u64| {
+            for _ in 0..looks / 10 {
+                cluster.sleep_ms(10 * LOOK_MS).await;
+                done(&cluster, node, |db| async move { put_again(&db, key, "2").await }).await;
+            }
+        };
+        writes("a", 400).await;
+        writes("m0004", 10).await;
+        writes("a", 400).await;
+        assert_eq!(bounds(&cluster, node), ["m0003", "m0006"], "pauses do not add up");
+        writes("a", 300).await;
+        assert_eq!(bounds(&cluster, node), [""; 0]);
+        let found = done(&cluster, node, |db| async move { get(&db, "m0004").await }).await;
+        assert_eq!(found, Some(bytes("2")));
+    });
+}
+
 fn hear_of_fourth_node(cluster: &Cluster) {
     for node in 0..NODES {
         let others = (0..=NODES).filter(|other| *other != node).map(id);
