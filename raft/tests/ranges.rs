@@ -139,63 +139,70 @@ fn a_range_that_went_astray_comes_back() {
     }
 }
 
-#[test]
-fn a_store_that_missed_splits_gets_each_range() {
-    for seed in 0..30 {
-        let mut world = World::new(seed, Faults::default());
-        (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 2 << 10);
-        world.run(async {
-            let leader = world.up().await;
-            write_all(&world, leader, "1", 1_000).await;
-            let off = (leader + 1) % 3;
-            assert!(world.split(leader, &SPLITS[..1]).await);
-            world.sleep(200).await;
-            world.isolate(off);
-            // Some of the ranges are written to so much that their logs do not help any more.
-            assert!(world.split(leader, &SPLITS[1..3]).await);
-            if seed % 2 == 0 {
-                assert!(world.split(leader, &SPLITS[3..4]).await);
-            } else {
-                assert!(world.split_apart(leader, &SPLITS[3..4]).await);
-            }
-            for number in 0..200 {
-                let key = KEYS[number * 7 % (2 + seed as usize % 4)];
-                world.server_of(key, 1_000).await;
-                let done = world.put(leader, key, &number.to_string(), 1_000).await;
-                assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
-            }
-            world.store(leader).expect("it runs").flush().await.expect("flushes");
-            assert!(world.split(leader, &SPLITS[4..]).await);
-            if seed % 3 == 0 {
-                world.crash(off);
+/// A store is cut off while ranges are split and written to, and has to get each of them.
+fn misses_splits(seed: u64, faults: Faults) {
+    let mut world = World::new(seed, faults);
+    (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 2 << 10);
+    world.run(async {
+        let leader = world.up().await;
+        write_all(&world, leader, "1", 1_000).await;
+        let off = (leader + 1) % 3;
+        assert!(world.split(leader, &SPLITS[..1]).await);
+        world.sleep(200).await;
+        world.isolate(off);
+        // Some of the ranges are written to so much that their logs do not help any more.
+        assert!(world.split(leader, &SPLITS[1..3]).await);
+        if seed % 2 == 0 {
+            assert!(world.split(leader, &SPLITS[3..4]).await);
+        } else {
+            assert!(world.split_apart(leader, &SPLITS[3..4]).await);
+        }
+        for number in 0..200 {
+            let key = KEYS[number * 7 % (2 + seed as usize % 4)];
+            world.server_of(key, 1_000).await;
+            let done = world.put(leader, key, &number.to_string(), 1_000).await;
+            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+        }
+        world.store(leader).expect("it runs").flush().await.expect("flushes");
+        assert!(world.split(leader, &SPLITS[4..]).await);
+        if seed % 3 == 0 {
+            world.crash(off);
+            world.start(off).await;
+        }
+        world.network.heal();
+        if seed % 3 == 1 {
+            // In the midst of it.
+            world.machines[off].env.crash_after_operations(SimRng::stream(seed, "crash").below(60) as u32);
+        }
+        for _ in 0..40 {
+            world.sleep(100).await;
+            if world.store(off).is_none() {
+                world.machines[off].env.crash_after_operations(u32::MAX);
                 world.start(off).await;
             }
-            world.network.heal();
-            if seed % 3 == 1 {
-                // In the midst of it.
-                world.machines[off]
-                    .env
-                    .crash_after_operations(SimRng::stream(seed, "crash").below(60) as u32);
-            }
-            for _ in 0..40 {
-                world.sleep(100).await;
-                if world.store(off).is_none() {
-                    world.machines[off].env.crash_after_operations(u32::MAX);
-                    world.start(off).await;
-                }
-            }
-            world.calm();
-            for key in KEYS {
-                let next = world.server_of(key, 3_000).await;
-                let done = world.put(next, key, "last", 1_000).await;
-                assert!(matches!(done, Some(Ok(()))), "seed {seed}: {key}: {done:?}");
-            }
-            assert_equal(&world).await;
-            for key in KEYS {
-                assert_eq!(read(&*world.machines[off].engine, key).as_deref(), Some("last"), "seed {seed}");
-            }
-        });
-    }
+        }
+        world.calm();
+        for key in KEYS {
+            let next = world.server_of(key, 3_000).await;
+            let done = world.put(next, key, "last", 1_000).await;
+            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {key}: {done:?}");
+        }
+        assert_equal(&world).await;
+        for key in KEYS {
+            assert_eq!(read(&*world.machines[off].engine, key).as_deref(), Some("last"), "seed {seed}");
+        }
+    });
+}
+
+#[test]
+fn a_store_that_missed_splits_gets_each_range() {
+    (0..30).for_each(|seed| misses_splits(seed, Faults::default()));
+}
+
+#[test]
+fn a_planted_snapshot_over_the_keys_of_a_neighbour_is_found() {
+    let faults = Faults { overlapping_snapshots: true, ..Faults::default() };
+    assert!((0..30).any(|seed| std::panic::catch_unwind(|| misses_splits(seed, faults)).is_err()));
 }
 
 /// A store has missed a split, and the leader dies before it has both parts: it votes in the one that it lacks. In some runs it

@@ -213,6 +213,30 @@ fn who_wrote_this_row_as_the_readme_asks() {
 }
 
 #[test]
+fn a_store_from_before_there_were_ranges_shows_its_one_and_those_that_it_is_split_into() {
+    let root = tempfile::tempdir().unwrap();
+    let mut unpack = Command::new("tar");
+    unpack.args(["-xzf", "tests/golden/fixture/store-1.tar.gz", "-C"]).arg(root.path());
+    assert!(unpack.status().unwrap().success());
+    let store = root.path().join("store");
+    let shows = || {
+        let opened = Opened::start(&store);
+        let ranges = "SELECT start_key IS NULL, end_key IS NULL FROM cairn_internal.ranges ORDER BY range_id";
+        let shown = [ranges, "SELECT count(*) FROM heap"].map(|sql| rows(opened.port, sql));
+        opened.end();
+        shown
+    };
+    assert_eq!(shows(), ["t|t\n", "5\n"]);
+    let node = Node::start(&store, &[]);
+    let split = ["-c", "CREATE TABLE parted (id int PRIMARY KEY)"];
+    psql(node.port, &split, "ALTER TABLE parted SPLIT AT VALUES (5)");
+    node.kill();
+    assert_eq!(shows(), ["t|f\nf|t\n", "5\n"]);
+    let (success, check, _) = run(&["debug", "check", store.to_str().unwrap()]);
+    assert!(success && check.contains("ranges   2, in 1 crews"), "{check}");
+}
+
+#[test]
 fn a_stopped_store_is_read_without_a_change() {
     let root = tempfile::tempdir().unwrap();
     let store = root.path().join("s");
