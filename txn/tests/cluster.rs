@@ -288,7 +288,14 @@ fn misfortune_with(
                     let leads = |node: &usize| cluster.db(*node).is_some_and(|db| db.has_lease());
                     match (0..NODES).find(leads) {
                         // Who is cut off goes on; who gives way knows that its tenure is over.
-                        Some(leader) if faults.serve_after_tenure => cluster.isolate(leader),
+                        Some(leader) if faults.serve_after_tenure => {
+                            cluster.isolate(leader);
+                            // Its clients soon wait for commits: new ones come when another node leads.
+                            cluster.sleep_ms(800).await;
+                            if cluster.db(leader).is_some() {
+                                clients_of(leader);
+                            }
+                        }
                         Some(leader) => {
                             cluster.cede(leader, other).await;
                         }
