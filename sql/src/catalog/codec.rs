@@ -1277,6 +1277,7 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
             .collect::<Result<_>>()?,
         key_names: stored.key_names.into_iter().map(|own| ((own.key, own.partition), own.name)).collect(),
         is_leaving: stored.is_leaving,
+        takes_temporary: false,
         parents: stored.parents,
         partitioned,
         bound: stored.bound.map(PartitionBound::try_from).transpose()?,

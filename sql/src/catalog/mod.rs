@@ -296,6 +296,8 @@ pub struct TableDesc {
     pub bound: Option<PartitionBound>,
     /// It is a partition whose DETACH CONCURRENTLY has begun.
     pub is_leaving: bool,
+    /// It is a routine with an argument of a temporary type: temporary in whatever schema, as nobody else could call it.
+    pub takes_temporary: bool,
     /// Parameters, where this is a sequence.
     pub sequence: Option<SequenceDesc>,
     /// Likewise of a type.
@@ -375,7 +377,7 @@ pub struct DroppedColumn {
 impl TableDesc {
     /// Whether only its session knows of it.
     pub fn is_temporary(&self) -> bool {
-        self.schema == oids::TEMPORARY
+        self.schema == oids::TEMPORARY || self.takes_temporary
     }
 
     /// A column's position by its attribute number.

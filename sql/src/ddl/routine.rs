@@ -65,7 +65,9 @@ impl Ddl<'_> {
                 let id = self.node.new_oid().await?;
                 let (kind, name) = (RelationKind::Routine, name.clone());
                 let desc = TableDesc { id, schema, name, kind, next_attnum: 1, ..TableDesc::default() };
-                self.put(TableDesc { routine: Some(routine), ..desc }).await?;
+                let is_temporary = |of: Oid| catalog.get(of).is_some_and(|found| found.is_temporary());
+                let takes_temporary = routine.inputs().any(|arg| is_temporary(arg.ty.oid()));
+                self.put(TableDesc { routine: Some(routine), takes_temporary, ..desc }).await?;
                 return Ok(());
             };
             if !replace {

@@ -29,7 +29,7 @@ impl Named {
     fn new(object: &TableDesc, catalog: &Catalog) -> Named {
         let schema = match object.kind {
             RelationKind::Schema | RelationKind::Extension | RelationKind::Cast => None,
-            _ if object.is_temporary() => Some("pg_temp".to_owned()),
+            _ if object.is_temporary() && !object.takes_temporary => Some("pg_temp".to_owned()),
             _ => Some(catalog.schema_name(object.schema).to_owned()),
         };
         let (class, kind) = match object.kind {
