@@ -444,7 +444,8 @@ impl Relations {
             let is_plain = |plan: &ReferencePlan| plan.key.id == r.constraint && plan.partitions.is_none();
             newer.binary_search(&r.key).is_ok() && self.references.iter().any(is_plain)
         };
-        let is_missing = |r: &Refers| r.key.is_empty() || absent.binary_search(&r.key).is_ok() || is_too_new(r);
+        let is_missing =
+            |r: &Refers| r.key.is_empty() || absent.binary_search(&r.key).is_ok() || is_too_new(r);
         Ok(references.into_iter().filter(is_missing).collect())
     }
 }

@@ -62,3 +62,11 @@ CREATE TABLE ways (d varchar(5), e text, i int, dt date);
 INSERT INTO ways VALUES ('a', 'b', 1, '2024-01-01');
 SELECT pg_typeof(CASE WHEN i = 1 THEN d ELSE e END), pg_typeof(CASE WHEN i = 1 THEN e ELSE d END), pg_typeof(CASE WHEN i = 1 THEN d WHEN i = 2 THEN e END) FROM ways;
 SELECT CASE WHEN i = 1 THEN i ELSE dt END FROM ways;
+-- A subquery need not run again for the same values, unless it has effects or can tell them apart.
+CREATE SEQUENCE runs;
+SELECT k, t, (SELECT coalesce(k, 0) || t), (SELECT n::text), (SELECT k + nextval('runs'))
+FROM (VALUES (1, 'a', 1.0), (1, 'a', 1.00), (1, 'A', 1), (NULL, 'a', 1), (NULL, 'a', 1), (2, NULL, 1)) AS v (k, t, n);
+SELECT o, (SELECT array_agg((SELECT i + o)) FROM unnest(ARRAY[1, 1, 2]) AS i) FROM unnest(ARRAY[10, 20, 10]) AS o;
+CREATE TABLE many AS SELECT g % 500 AS five_hundred, g % 50 AS fifty FROM generate_series(1, 5000) AS g;
+SELECT count(*) FROM many a, many b WHERE a.five_hundred = b.five_hundred AND EXISTS (
+  SELECT FROM many c WHERE b.fifty = c.fifty AND NOT EXISTS (SELECT FROM many d WHERE a.five_hundred = d.five_hundred + 3));

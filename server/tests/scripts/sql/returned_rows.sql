@@ -10,3 +10,7 @@ CREATE FUNCTION price(OUT pieces int, OUT amount numeric) LANGUAGE sql AS 'SELEC
 SELECT * FROM price();
 CREATE OR REPLACE FUNCTION price(OUT pieces int, OUT amount numeric) LANGUAGE sql AS 'SELECT (5, 7)';
 DO 'BEGIN PERFORM * FROM price(); EXCEPTION WHEN datatype_mismatch THEN RAISE NOTICE ''refused''; END';
+-- A record of which nothing is declared comes with all its fields.
+CREATE FUNCTION anything() RETURNS record LANGUAGE sql AS 'SELECT (1, ''two''::text, 3.5)';
+SELECT anything()::text;
+SELECT * FROM anything() AS a (i int, t text, n numeric);

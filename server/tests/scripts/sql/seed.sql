@@ -9,3 +9,11 @@ SELECT setseed(-1);
 SELECT random();
 SELECT setseed(1.5);
 SELECT setseed('NaN');
+-- SET does the same.
+SET seed = 0.25;
+SELECT random();
+SET seed TO -0.5;
+RESET seed;
+SELECT random();
+SET seed = 2;
+SET seed = 'some';
