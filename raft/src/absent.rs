@@ -45,7 +45,7 @@ impl Core {
 
     /// A replica has given keys up: those who stand in ranges that are not here may get an answer now.
     pub(crate) fn gives_keys_up(&mut self) {
-        self.early.extend(std::mem::take(&mut self.candidates).into_values());
+        self.early.extend(std::mem::take(&mut self.unanswered).into_values());
     }
 
     /// Term and vote of this store in a range that is not here.

@@ -204,8 +204,8 @@ pub(crate) struct Core {
     is_captain_new: bool,
     /// Messages for ranges that were not here.
     pub(crate) early: Vec<Early>,
-    /// Who asked last whether it would be voted for, in ranges that are not here yet.
-    pub(crate) candidates: BTreeMap<RangeId, Early>,
+    /// What each store has said last, as a leader or a candidate, in ranges that are not here yet.
+    pub(crate) unanswered: BTreeMap<(RangeId, NodeId), Early>,
     /// Ranges that were split: the next record says how far they are committed.
     pub(crate) parents: Vec<RangeId>,
     /// What the engine is going through, or has gone through and not flushed.
@@ -538,7 +538,7 @@ impl Core {
             crews: Vec::new(),
             is_captain_new: false,
             early: Vec::new(),
-            candidates: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
             parents: Vec::new(),
             markers,
             removals,
@@ -827,7 +827,7 @@ impl Core {
             }
         }
         for (range, messages) in messages {
-            self.post(range, messages);
+            self.post(inner, range, messages);
         }
         self.send(inner);
         // Recovery goes back to a snapshot while that has a marker, and must not find what was split from it since.
@@ -877,7 +877,7 @@ impl Core {
             }
             self.has_applied(inner, range, stats, &mut made);
             if !messages.is_empty() {
-                self.post(range, messages);
+                self.post(inner, range, messages);
             }
         }
         self.begin_ranges(inner, made)?;

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_kv::seam::{Channel, NodeId};
 use cairn_kv::{Result, Timestamp};
 use prost::Message as _;
-use raft::eraftpb::{self, MessageType};
+use raft::eraftpb::{self, Entry, EntryType, MessageType};
 
 use crate::RangeId;
+use crate::command::is_command;
 use crate::driver::Core;
 use crate::liveness::{Now, Terms};
 use crate::message::{FRAME_BYTES, RaftFrame, RangeMessage};
@@ -15,8 +16,11 @@ use crate::quorum::Gathered;
 use crate::replica::{Received, Replica, Turn};
 use crate::store::Inner;
 
-/// For so long a question for a vote waits for its range: who still stands then has asked again.
-const QUESTION_WAITS_NANOS: u64 = 2_000_000_000;
+/// For so long a message waits for its range: who still stands or leads then has said so again.
+const EARLY_WAITS_NANOS: u64 = 2_000_000_000;
+
+/// A larger one does not wait: there may be very many ranges.
+const EARLY_BYTES: usize = 4 << 10;
 
 /// A message for a range that was not here when it came.
 pub(crate) struct Early {
@@ -50,9 +54,13 @@ impl Core {
             return Ok(());
         }
         if sent.closed != 0 {
-            if let Some(replica) = self.touch(range) {
+            // That is said of all ranges, and gives none of them anything to do.
+            if let Some(replica) = self.replicas.get_mut(&range) {
                 replica.closing.hear(sent.closed_at, Timestamp(sent.closed));
                 replica.hear_passed(sent.passed);
+                if let Some(upto) = replica.takes_closed() {
+                    inner.pasts.close(range, upto);
+                }
             }
             return Ok(());
         }
@@ -142,8 +150,7 @@ impl Core {
                 self.take_message(inner, (&terms, now), early)?;
                 continue;
             }
-            // A replica that has the range's keys has not applied the split yet that gives them away (R24). Then the message
-            // will come again.
+            // A replica that has the range's keys has not applied the split yet that gives them away (R24).
             let start = &early.sent.start;
             let waits = !start.is_empty()
                 && inner.ranges().find(start).is_some()
@@ -164,9 +171,14 @@ impl Core {
                 // The split may be one that gets committed only as the sender leads the range that is split. Where one range
                 // after the other was split it would else wait for its next attempt in each. A vote that binds is not asked
                 // for yet.
-                self.candidates.insert(range, early);
-            } else if !waits && let Some(answer) = answer_for_nobody(&message, self.vote_in(range).term) {
-                self.outgoing.entry(from).or_default().push(RangeMessage::new(range, 0, &answer));
+                self.unanswered.insert((range, from), early);
+            } else if let Some(answer) = answer_for_nobody(&message, self.vote_in(range).term) {
+                if !waits {
+                    self.outgoing.entry(from).or_default().push(RangeMessage::new(range, 0, &answer));
+                } else if early.sent.raft.len() <= EARLY_BYTES {
+                    // So would a leader, for its next tick.
+                    self.unanswered.insert((range, from), early);
+                }
             }
         }
         Ok(votes)
@@ -241,7 +253,7 @@ impl Core {
                 self.leadership_changed(inner, range);
             }
         }
-        self.candidates.retain(|_, early| now.nanos < early.came_nanos + QUESTION_WAITS_NANOS);
+        self.unanswered.retain(|_, early| now.nanos < early.came_nanos + EARLY_WAITS_NANOS);
         let is_together = self.come_together(inner, &terms, now);
         // While no promise can be withdrawn: that comes before this, which has seen it, or stirs what is quiet after it.
         inner.cluster.ticked(self.awake.is_empty() && is_together);
@@ -249,29 +261,34 @@ impl Core {
     }
 
     /// Sends messages of a replica's group to the other replicas' stores.
-    pub(crate) fn post(&mut self, range: RangeId, messages: Vec<eraftpb::Message>) {
+    pub(crate) fn post(&mut self, inner: &Inner, range: RangeId, messages: Vec<eraftpb::Message>) {
         let Some(replica) = self.replicas.get_mut(&range) else { return };
         let passed = if replica.leads() { replica.slowest() } else { 0 };
+        let commands = |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_command(&entry.data);
         for message in messages {
             if let Some(store) = replica.store_of(message.to) {
-                let unhurried =
-                    message.msg_type() == MessageType::MsgAppend && !replica.waits_for(store, &self.ranking);
+                // Who gets what is committed already is catching up, one round trip after the other. Of leases and bounds all are to know soon.
+                let unhurried = message.msg_type() == MessageType::MsgAppend
+                    && message.entries.last().is_none_or(|last| last.index > message.commit)
+                    && message.entries.iter().all(commands)
+                    && !replica.waits_for(store, &self.ranking);
                 let start = replica.start_for(message.to);
                 let stands = matches!(
                     message.msg_type(),
                     MessageType::MsgRequestPreVote | MessageType::MsgRequestVote
                 );
-                let message = RangeMessage::new(range, replica.follows_in(store), &message);
-                let mut message = RangeMessage { passed, start, ..message };
+                let follows_in = replica.follows_in(store);
+                let mut sent = RangeMessage { range, follows_in, passed, start, ..RangeMessage::default() };
                 if stands && let Some(holder) = replica.last_holder() {
                     let descriptor = replica.descriptor();
                     let (start, generation) = (descriptor.start.clone(), descriptor.generation);
-                    message = RangeMessage { start, generation, holder, ..message };
+                    sent = RangeMessage { start, generation, holder, ..sent };
                 }
                 if unhurried {
-                    self.gathered.entry(store).or_default().add(message);
+                    let now = inner.env.clock.monotonic_nanos();
+                    self.gathered.entry(store).or_default().add(sent, message, now);
                 } else {
-                    self.outgoing.entry(store).or_default().push(message);
+                    self.outgoing.entry(store).or_default().push(sent.with(&message));
                 }
             }
         }
@@ -301,10 +318,24 @@ impl Core {
             return;
         }
         let now = inner.env.clock.monotonic_nanos();
+        let is_committed = |range, index| {
+            self.replicas.get(&range).is_none_or(|replica| replica.raw.raft.raft_log.committed >= index)
+        };
         for (store, gathered) in &mut self.gathered {
+            gathered.settle(is_committed);
             let urgent = self.outgoing.get(store).map_or(&[][..], Vec::as_slice);
             if gathered.is_due(now) || urgent.iter().any(|message| gathered.has(message.range)) {
-                self.outgoing.entry(*store).or_default().splice(..0, gathered.take(now));
+                let appends = gathered.take(now).into_iter().map(|(envelope, mut append)| {
+                    // As if it were made now: its entries are applied as soon as they are there.
+                    if let Some(replica) = self.replicas.get(&envelope.range)
+                        && replica.leads()
+                        && replica.raw.raft.term == append.term
+                    {
+                        append.commit = replica.raw.raft.raft_log.committed;
+                    }
+                    envelope.with(&append)
+                });
+                self.outgoing.entry(*store).or_default().splice(..0, appends);
             }
         }
         inner.cluster.gathers_until(self.gathered.values().filter_map(Gathered::due_nanos).min());

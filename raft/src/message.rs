@@ -101,8 +101,12 @@ impl RaftFrame {
 impl RangeMessage {
     /// Encodes a message.
     pub fn new(range: RangeId, follows_in: u64, message: &eraftpb::Message) -> RangeMessage {
-        let raft = Bytes::from(message.encode_to_vec());
-        RangeMessage { range, follows_in, raft, ..RangeMessage::default() }
+        RangeMessage { range, follows_in, ..RangeMessage::default() }.with(message)
+    }
+
+    /// Puts raft-rs's message into it.
+    pub(crate) fn with(self, message: &eraftpb::Message) -> RangeMessage {
+        RangeMessage { raft: Bytes::from(message.encode_to_vec()), ..self }
     }
 
     /// Asks whether a replica still is one.

@@ -336,6 +336,7 @@ impl Core {
         let now = inner.now_for_liveness();
         // Under load one that is not waited for is always behind: it is not when this is tried again.
         self.ranking.prefer(to);
+        self.gathered.entry(to).or_default().hurry();
         match self.touch(range) {
             Some(replica) => replica.cede(to, now)?,
             None => return Err(format!("no range {range} in this store")),

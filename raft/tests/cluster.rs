@@ -60,9 +60,8 @@ fn under_load_one_follower_syncs_seldom_and_takes_the_place_of_the_other_at_once
             let usual = write_for(300).await;
             let [led, first, second] =
                 [0, 1, 2].map(|next| (leader + next) % 3).map(|node| syncs()[node] - before[node]);
-            // Who was gathered for syncs once a gathering, and once more for each change of places.
-            assert!(first + second <= led + 2 * 300 / 5, "seed {seed}: {first} and {second} of {led}");
-            assert!(first + second < 2 * led * 4 / 5, "seed {seed}: {first} and {second} of {led}");
+            // Who was gathered for syncs once a tick, and twice more for each change of places.
+            assert!(first + second <= led + 3 * 300 / 25, "seed {seed}: {first} and {second} of {led}");
             world.crash((leader + 1 + seed as usize % 2) % 3);
             let then = write_for(300).await;
             assert!(then[then.len() - 1] <= usual[usual.len() - 1] + 7, "seed {seed}: {then:?}");

@@ -1066,6 +1066,27 @@ fn a_boundary_that_was_asked_for_stays() {
     });
 }
 
+/// Each of them is made by an entry of the one before.
+#[test]
+fn all_stores_keep_up_with_splits_that_follow_one_another() {
+    for seed in 0..3 {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let store = world.store(world.up().await).expect("it runs");
+            let begun = world.now_ms();
+            for number in 0..100 {
+                store.split(&format!("r{number:04}").into()).await.expect("it leads");
+            }
+            let done = world.now_ms();
+            while (0..3).any(|node| ranges(&world, node).len() <= 100) {
+                world.sleep(5).await;
+            }
+            let (took, behind) = (done - begun, world.now_ms() - done);
+            assert!(behind <= took, "seed {seed}: {behind} ms behind splits that took {took}");
+        });
+    }
+}
+
 /// What a thousand ranges at rest cost: hardly anything happens, and a commit beside them is as one alone.
 #[test]
 fn ranges_at_rest_rest() {

@@ -35,6 +35,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::Cf;
+use cairn_kv::seam::NodeId;
 use cairn_kv::version::in_span;
 use cairn_kv::{Error, Result, Timestamp, local_keys};
 use prost::Message as _;
@@ -314,7 +315,8 @@ impl Core {
         }
         self.replicas.insert(range, replica);
         self.wake(range);
-        self.early.extend(self.candidates.remove(&range));
+        let said = self.unanswered.extract_if((range, 0)..=(range, NodeId::MAX), |_, _| true);
+        self.early.extend(said.map(|(_, early)| early));
         self.leadership_changed(inner, range);
         let parent = self.touch(of).expect("it was just split");
         // The others have to know that the split is committed before they can take what follows from it.
