@@ -264,7 +264,8 @@ impl Core {
     pub(crate) fn post(&mut self, inner: &Inner, range: RangeId, messages: Vec<eraftpb::Message>) {
         let Some(replica) = self.replicas.get_mut(&range) else { return };
         let passed = if replica.leads() { replica.slowest() } else { 0 };
-        let commands = |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_command(&entry.data);
+        let commands =
+            |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_command(&entry.data);
         for message in messages {
             if let Some(store) = replica.store_of(message.to) {
                 // Who gets what is committed already is catching up, one round trip after the other. Of leases and bounds all are to know soon.

@@ -15,6 +15,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::crews::{Crew, parts_of};
+use crate::errands::Errands;
 use crate::gateway::catalog::Covered;
 use crate::gateway::progress::Onlooker;
 use crate::gateway::remote::{Hints, RemoteLeaseholder, RemoteSession, refusal};
@@ -220,10 +221,11 @@ impl Db {
 
     async fn open_here(store: Arc<Store>, config: DbConfig) -> Result<Arc<Db>, TxnError> {
         let (env, node, changes) = (store.env().clone(), store.identity().store, store.lease_changes());
-        let calls = Calls::new(env.clone(), node);
+        let (errands, inbox) = Errands::new(Arc::clone(&env.runtime));
+        let calls = Calls::new(env.clone(), node, errands.clone());
         let remote = Arc::clone(&calls) as Arc<dyn Remote>;
-        let db = Db::over(store, remote, node, Hints::OfStore, config).await?;
-        calls.serve(Arc::downgrade(&db));
+        let db = Db::over(store, (remote, errands), node, Hints::OfStore, config).await?;
+        calls.serve(Arc::downgrade(&db), inbox);
         if let Some(lease) = db.store.lease(FIRST_RANGE).filter(|_| db.store.is_alone()) {
             tenure::begin(&db, &db.first, lease).await?;
         }
@@ -240,17 +242,18 @@ impl Db {
         leaseholder: NodeId,
         config: DbConfig,
     ) -> Result<Arc<Db>, TxnError> {
-        Db::over(store, remote, node, Hints::Only(leaseholder), config).await
+        let (errands, _) = Errands::new(Arc::clone(&store.env().runtime));
+        Db::over(store, (remote, errands), node, Hints::Only(leaseholder), config).await
     }
 
     async fn over(
         store: Arc<Store>,
-        remote: Arc<dyn Remote>,
+        (remote, errands): (Arc<dyn Remote>, Errands),
         node: NodeId,
         hints: Hints,
         config: DbConfig,
     ) -> Result<Arc<Db>, TxnError> {
-        let link = RemoteLeaseholder::new(Arc::clone(&store), remote, node, hints).await?;
+        let link = RemoteLeaseholder::new(Arc::clone(&store), (remote, errands), node, hints).await?;
         Ok(Arc::new(Db {
             config,
             store,

@@ -12,6 +12,7 @@ mod apart;
 pub mod closed;
 mod crews;
 pub mod db;
+mod errands;
 pub mod error;
 pub mod garbage;
 pub mod gateway;

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::follower::{self, Near};
 use super::open_sessions::{OpenSessions, SentStep, leaves_session};
+use crate::errands::Errands;
 use crate::leaseholder::admit::unless_canceled;
 use crate::leaseholder::commit::{TxnIdentity, changed_leaseholder};
 use crate::leaseholder::live::LiveTxns;
@@ -51,6 +52,8 @@ pub struct RemoteLeaseholder {
     /// The range whose lease it has.
     captain: RangeId,
     remote: Arc<dyn Remote>,
+    /// This node's.
+    pub(crate) errands: Errands,
     /// This node.
     node: NodeId,
     incarnation: AtomicU64,
@@ -128,9 +131,9 @@ impl From<Failed> for TxnError {
 
 impl RemoteLeaseholder {
     /// Towards the leaseholder, wherever it is.
-    pub async fn new(
+    pub(crate) async fn new(
         store: Arc<Store>,
-        remote: Arc<dyn Remote>,
+        remote: (Arc<dyn Remote>, Errands),
         node: NodeId,
         hints: Hints,
     ) -> Result<Arc<RemoteLeaseholder>, TxnError> {
@@ -144,7 +147,7 @@ impl RemoteLeaseholder {
 
     /// Towards the leaseholder of another captain's crew.
     pub fn beside(&self, captain: RangeId) -> Arc<RemoteLeaseholder> {
-        let (store, remote) = (Arc::clone(&self.store), Arc::clone(&self.remote));
+        let (store, remote) = (Arc::clone(&self.store), (Arc::clone(&self.remote), self.errands.clone()));
         let leaseholder = store.leaseholder_hint(captain).unwrap_or(self.node);
         let gateway = (self.node, self.gateway().incarnation);
         let link = RemoteLeaseholder::begin(store, remote, gateway, (captain, self.hints, leaseholder));
@@ -154,12 +157,13 @@ impl RemoteLeaseholder {
 
     fn begin(
         store: Arc<Store>,
-        remote: Arc<dyn Remote>,
+        (remote, errands): (Arc<dyn Remote>, Errands),
         (node, incarnation): (NodeId, u64),
         (captain, hints, leaseholder): (RangeId, Hints, NodeId),
     ) -> Arc<RemoteLeaseholder> {
         let link = Arc::new(RemoteLeaseholder {
             remote,
+            errands,
             captain,
             node,
             hints,
@@ -743,7 +747,7 @@ impl RemoteSession {
     /// Takes the last step, without a commit; what was seen under locks is confirmed at `confirm_at`,
     /// unless that is zero.
     pub async fn end(&mut self, confirm_at: Timestamp, cancel: &CancelToken) -> Result<(), TxnError> {
-        let end = End { confirm_at: confirm_at.0, committed: 0 };
+        let end = End { confirm_at: confirm_at.0, committed: 0, is_unawaited: false };
         self.last_step(Body::End(end), cancel).await.map(|_| ())
     }
 
@@ -818,7 +822,8 @@ impl RemoteSession {
         let strays = u64::from(self.is_stray);
         link.strays.fetch_add(strays, Ordering::SeqCst);
         let task = async move {
-            let end = request_of(Some(txn), Body::End(End { confirm_at: 0, committed }));
+            let end =
+                request_of(Some(txn), Body::End(End { confirm_at: 0, committed, is_unawaited: strays == 0 }));
             let step = SentStep::of(gateway, txn, &end);
             while let Err(Failed::NotSent(_) | Failed::Unknown(_)) = link.call(Some(&step), end.clone()).await
             {
@@ -828,7 +833,7 @@ impl RemoteSession {
             link.strays.fetch_sub(strays, Ordering::SeqCst);
             link.stray_ended.notify_waiters();
         };
-        self.link.store.env().runtime.spawn("end of a session", Box::pin(task));
+        self.link.errands.spawn("end of a session", Box::pin(task));
     }
 
     fn over(&mut self) {

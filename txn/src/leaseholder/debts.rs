@@ -104,7 +104,13 @@ impl Leaseholder {
                 tracing::debug!(%error, "records of commits are left to recovery");
             }
         };
-        self.store.env().runtime.spawn("end of commits over ranges", Box::pin(task));
+        let (name, task) = ("end of commits over ranges", Box::pin(task));
+        if self.store.is_alone() {
+            // There it may have to sync the log itself.
+            self.store.env().runtime.spawn(name, task);
+        } else {
+            self.errands.spawn(name, task);
+        }
         added
     }
 

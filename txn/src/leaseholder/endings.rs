@@ -180,7 +180,7 @@ impl Leaseholder {
                 });
                 join_all(told).await;
             };
-            self.store.env().runtime.spawn("words to conclude", Box::pin(task));
+            self.errands.spawn("words to conclude", Box::pin(task));
         }
         is_heeded
     }

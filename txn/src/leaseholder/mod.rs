@@ -84,6 +84,7 @@ use self::session::Gateways;
 use self::slot::Slots;
 use self::timestamp_cache::TimestampCache;
 use self::watched::Watched;
+use crate::errands::Errands;
 use crate::garbage::Sweeps;
 use crate::sizing::load::Samples;
 use crate::sizing::parting::Reaches;
@@ -121,6 +122,8 @@ pub struct Leaseholder {
     debts: Debts,
     /// What other crews have yet to be told of commits that were decided here.
     words: Words,
+    /// For what follows the answer to a commit.
+    errands: Errands,
     /// Mistakes planted by tests.
     pub faults: Faults,
     /// The range whose lease it has: that stands for its crew.
@@ -186,6 +189,7 @@ impl Leaseholder {
             cache: TimestampCache::new(Arc::clone(&slots), floor),
             last_writes: LastWrites::new(floor),
             committers: Committers::default(),
+            errands: db.first.link.errands.clone(),
             samples: Samples::default(),
             reaches: Reaches::default(),
             gaps,

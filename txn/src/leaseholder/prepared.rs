@@ -83,6 +83,7 @@ use super::ranges::{lay_commit, propose_apart, replacement, resolution};
 use super::record::{RecordSpan, RecordStatus, TxnRecord};
 use super::slot::KeyHash;
 use super::{Leaseholder, Own};
+use crate::errands::ToItsEnd;
 use crate::gateway::held_locks::HeldLock;
 use crate::gateway::read_set::ReadSet;
 use crate::wire::convert::{flatten, intervals, malformed};
@@ -91,6 +92,9 @@ use crate::{CancelToken, Isolation, TxnError};
 
 /// Between two attempts where another leaseholder, or most replicas, are out of reach.
 const TRY_AGAIN: Duration = Duration::from_millis(20);
+
+/// To end a commit of so many keys is an errand.
+const FEW_KEYS: usize = 64;
 
 /// What a transaction is about to commit here, together with what it has elsewhere.
 pub struct Prepared {
@@ -481,26 +485,22 @@ impl Leaseholder {
         if let Held::Latches(latch, _) = &mut held {
             latch.will_write();
         }
-        let (sender, laid) = oneshot::channel();
         let (store, prepared) = (Arc::clone(&self.store), Arc::clone(prepared));
         let task = async move {
             let outcome = lay_commit(&store, lease, &prepared.identity, writes, staging.as_ref()).await;
             prepared.hold(held);
-            // Nobody may wait any more.
-            let _ = sender.send(outcome);
+            outcome
         };
-        self.store.env().runtime.spawn("intents of a commit over crews", Box::pin(task));
+        let laid =
+            ToItsEnd::new(&*self.store.env().runtime, "intents of a commit over crews", Box::pin(task));
         match self.with_grace(cancel, laid).await {
             None => Err(TxnError::Canceled),
-            Some(Ok(Ok(()))) => Ok(()),
-            Some(Ok(Err(error @ ProposeError::TooLarge { .. }))) => {
-                Err(TxnError::TooLarge(error.to_string()))
-            }
+            Some(Ok(())) => Ok(()),
+            Some(Err(error @ ProposeError::TooLarge { .. })) => Err(TxnError::TooLarge(error.to_string())),
             // What there is of them means nothing by itself: the anchor tells.
-            Some(Ok(Err(error))) => {
+            Some(Err(error)) => {
                 Err(self.lease().err().unwrap_or_else(|| TxnError::Unavailable(error.to_string())))
             }
-            Some(Err(_)) => Err(TxnError::Unavailable("the node is stopping".into())),
         }
     }
 
@@ -541,8 +541,13 @@ impl Leaseholder {
                 // Its locks may go before the anchor has told.
                 self.watched.unsettle();
             }
-            let task = conclude(Arc::clone(self), Arc::clone(prepared), ended);
-            self.store.env().runtime.spawn("end of a commit over crews", Box::pin(task));
+            let name = "end of a commit over crews";
+            let task = Box::pin(conclude(Arc::clone(self), Arc::clone(prepared), ended));
+            if (1..=FEW_KEYS).contains(&prepared.what.writes().len()) {
+                self.errands.spawn(name, task);
+            } else {
+                self.store.env().runtime.spawn(name, task);
+            }
             return;
         }
         let held = state.held.take();

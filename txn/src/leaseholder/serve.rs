@@ -845,7 +845,7 @@ impl Leaseholder {
                     leaseholder.end_session(&session, kept).await;
                 }
             };
-            self.store.env().runtime.spawn("end of a session", Box::pin(task));
+            self.errands.spawn("end of a session", Box::pin(task));
         }
     }
 

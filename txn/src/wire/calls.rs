@@ -6,11 +6,13 @@
 //! nothing at all for a while is given up. That a request may so be carried out more than once is no concern here:
 //! requests are made for it ([`crate::wire`]).
 //!
+//! An answer that nobody waits for is *held*, and goes with the next frame to that node: with what is said to a poke, if no other comes.
+//!
 //! Numbers count from the beginning of the caller's life, which each frame names: answers to an earlier life are
 //! nobody's.
 //!
 //! Frames are read on a thread of their own, which also carries out what is *brief* ([`is_brief`]): a row's lock, or a small
-//! commit, takes less time than waking another thread does. All else goes to the workers, and so does everything while
+//! commit, takes less time than waking another thread does. So do [`crate::errands`]. All else goes to the workers, and so does everything while
 //! frames come faster than that thread gets on.
 
 use std::collections::BTreeMap;
@@ -30,6 +32,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{Body, CallError, NodeId, Reads, Remote, Request};
 use crate::Db;
+use crate::errands::{Errands, Inbox};
 
 /// How often the other side is asked whether a call is under way, at most.
 const POKE_EVERY: Duration = Duration::from_millis(50);
@@ -50,6 +53,9 @@ const MAX_SERVED_BYTES: usize = 256 << 20;
 
 /// Larger requests are not brief.
 const BRIEF_BYTES: usize = 4 << 10;
+
+/// So many answers are held for a node at most.
+const MOST_HELD: usize = 64;
 
 /// Who has found so many frames without having to wait for one is behind.
 const BEHIND: usize = 16;
@@ -84,6 +90,20 @@ struct Frame {
     /// Request or answer.
     #[prost(bytes = "bytes", tag = "4")]
     body: Bytes,
+    /// Answers that were held.
+    #[prost(message, repeated, tag = "5")]
+    held: Vec<Frame>,
+}
+
+/// How a request is carried out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Manner {
+    /// By a worker.
+    Long,
+    /// By the thread that reads frames.
+    Brief,
+    /// The same, and its answer is held.
+    Unawaited,
 }
 
 /// What the other side says of a call.
@@ -101,12 +121,15 @@ pub struct Calls {
     /// This node.
     node: NodeId,
     life: u64,
+    errands: Errands,
     next: AtomicU64,
     /// Calls whose answers are awaited.
     waiting: Mutex<BTreeMap<u64, Waiting>>,
     /// There were none, and is one.
     begun: Arc<Notify>,
     served: Mutex<Served>,
+    /// Answers, by whom they are for.
+    held: Mutex<BTreeMap<NodeId, Vec<Frame>>>,
     server: OnceLock<Weak<Db>>,
 }
 
@@ -126,24 +149,26 @@ struct Served {
 
 impl Calls {
     /// The calls of `node`.
-    pub fn new(env: Env, node: NodeId) -> Arc<Calls> {
+    pub(crate) fn new(env: Env, node: NodeId, errands: Errands) -> Arc<Calls> {
         Arc::new(Calls {
             life: env.rng.next_u64(),
             env,
             node,
+            errands,
             next: AtomicU64::new(1),
             waiting: Mutex::default(),
             begun: Arc::default(),
             served: Mutex::default(),
+            held: Mutex::default(),
             server: OnceLock::new(),
         })
     }
 
-    /// Calls of others are carried out by `server` from now on.
-    pub fn serve(self: &Arc<Calls>, server: Weak<Db>) {
+    /// Calls of others are carried out by `server` from now on, and errands are run.
+    pub(crate) fn serve(self: &Arc<Calls>, server: Weak<Db>, inbox: Inbox) {
         self.server.set(server).expect("it is set once");
         let (env, calls) = (self.env.clone(), Arc::downgrade(self));
-        self.env.runtime.spawn_dedicated("calls", Box::pin(receive(env, calls)));
+        self.env.runtime.spawn_dedicated("calls", Box::pin(receive(env, calls, inbox)));
         let (env, begun, calls) = (self.env.clone(), Arc::clone(&self.begun), Arc::downgrade(self));
         let task = async move {
             while let Some(calls) = calls.upgrade() {
@@ -174,8 +199,20 @@ impl Calls {
     }
 
     fn send(&self, to: NodeId, kind: Kind, (life, call): (u64, u64), body: Bytes) {
-        let frame = Frame { kind: kind.into(), life, call, body };
+        let held = self.held.lock().remove(&to).unwrap_or_default();
+        let frame = Frame { kind: kind.into(), life, call, body, held };
         self.env.transport.send(to, Channel::Request, frame.encode_to_vec().into());
+    }
+
+    /// Has an answer go with the next frame.
+    fn hold(&self, to: NodeId, (life, call): (u64, u64), body: Bytes) {
+        let mut all = self.held.lock();
+        let held = all.entry(to).or_default();
+        if held.len() < MOST_HELD {
+            return held.push(Frame { kind: Kind::Answer.into(), life, call, body, held: Vec::new() });
+        }
+        drop(all);
+        self.send(to, Kind::Answer, (life, call), body);
     }
 
     fn server(&self) -> Option<Arc<Db>> {
@@ -224,27 +261,33 @@ impl Calls {
             served.calls.insert(call, request.len());
         }
         let under_way = Serving { calls: Arc::clone(self), call };
-        let brief = (request.len() <= BRIEF_BYTES).then(|| Request::decode(request.clone()).ok());
-        let brief = brief.flatten().filter(is_brief);
-        let is_brief = brief.is_some();
+        let (answer, manner) = answer_to(server, request);
         let task = async move {
-            let answer = server.serve_decoded(brief.or_else(|| Request::decode(request).ok())).await;
+            let answer = answer.await;
             let calls = Arc::clone(&under_way.calls);
             drop(under_way);
-            calls.send(from, Kind::Answer, name, answer);
+            if manner == Manner::Unawaited {
+                calls.hold(from, name, answer);
+            } else {
+                calls.send(from, Kind::Answer, name, answer);
+            }
         };
-        Some((Box::pin(task), is_brief))
+        Some((Box::pin(task), manner != Manner::Long))
     }
 
     /// A call of this node to itself: its gateway looked for the leaseholder elsewhere, and it is here.
     async fn call_here(&self, request: Bytes) -> Result<Bytes, CallError> {
         let server = self.server().ok_or_else(|| CallError::NotSent("the node is stopping".into()))?;
-        let (sender, answer) = oneshot::channel();
-        let task = async move {
+        let ((sender, answer), (served, manner)) = (oneshot::channel(), answer_to(server, request));
+        let task = Box::pin(async move {
             // Its caller may be gone.
-            let _ = sender.send(server.serve(request).await);
-        };
-        self.env.runtime.spawn("request", Box::pin(task));
+            let _ = sender.send(served.await);
+        });
+        if manner == Manner::Long {
+            self.env.runtime.spawn("request", task);
+        } else {
+            self.errands.spawn("request", task);
+        }
         answer.await.map_err(|_| CallError::Unknown("the node is stopping".into()))
     }
 
@@ -281,19 +324,28 @@ impl Calls {
 }
 
 /// Takes the frames that come, until the calls are no more.
-async fn receive(env: Env, calls: Weak<Calls>) {
+async fn receive(env: Env, calls: Weak<Calls>, mut inbox: Inbox) {
     let (mut under_way, mut in_a_row) = (FuturesUnordered::<BoxFuture<'static, ()>>::new(), 0);
     loop {
         let mut next = env.transport.receive(Channel::Request);
         let (from, frame) = poll_fn(|context| {
-            while let Poll::Ready(Some(())) = under_way.poll_next_unpin(context) {}
+            loop {
+                while let Poll::Ready(Some(())) = under_way.poll_next_unpin(context) {}
+                let Some(errand) = inbox.next(context) else { break };
+                under_way.push(errand);
+            }
             let next = next.as_mut().poll(context);
             in_a_row = if next.is_ready() { in_a_row + 1 } else { 0 };
+            inbox.set_behind(in_a_row >= BEHIND);
             next
         })
         .await;
         let Some(calls) = calls.upgrade() else { return };
-        match Frame::decode(frame) {
+        let mut frame = Frame::decode(frame);
+        for held in frame.iter_mut().flat_map(|frame| std::mem::take(&mut frame.held)) {
+            calls.take(from, held);
+        }
+        match frame {
             Ok(frame) if frame.kind() == Kind::Ask => match calls.carry_out(from, frame) {
                 Some((task, true)) if in_a_row < BEHIND => under_way.push(task),
                 Some((task, _)) => env.runtime.spawn("request", task),
@@ -305,6 +357,18 @@ async fn receive(env: Env, calls: Weak<Calls>) {
     }
 }
 
+/// What comes to the answer, and in which manner. A large request is decoded only then.
+fn answer_to(server: Arc<Db>, request: Bytes) -> (BoxFuture<'static, Bytes>, Manner) {
+    let small = (request.len() <= BRIEF_BYTES).then(|| Request::decode(request.clone()).ok()).flatten();
+    let manner = match &small {
+        Some(Request { body: Some(Body::End(end)), .. }) if end.is_unawaited => Manner::Unawaited,
+        Some(request) if is_brief(request) => Manner::Brief,
+        _ => Manner::Long,
+    };
+    let answer = async move { server.serve_decoded(small.or_else(|| Request::decode(request).ok())).await };
+    (Box::pin(answer), manner)
+}
+
 /// Whether a small request keeps a processor for no longer than some keys take, however long it waits. A span may have any number.
 fn is_brief(request: &Request) -> bool {
     let are_points = |reads: &Reads| reads.spans.is_empty() && reads.looks.is_empty();
@@ -314,6 +378,7 @@ fn is_brief(request: &Request) -> bool {
         Some(Body::Stage(stage)) => are_points(&stage.reads),
         Some(Body::Lock(_) | Body::Points(_) | Body::Draw(_) | Body::DrawOver(_)) => true,
         Some(Body::Decide(_) | Body::End(_) | Body::Announce(_)) => true,
+        Some(Body::Conclude(_) | Body::AskOutcome(_)) => true,
         _ => false,
     }
 }

@@ -835,6 +835,9 @@ pub struct End {
     /// The transaction has committed elsewhere then; zero: that is not known.
     #[prost(fixed64, tag = "2")]
     pub committed: u64,
+    /// Nobody waits for the answer, which only says that this need not be sent again.
+    #[prost(bool, tag = "3")]
+    pub is_unawaited: bool,
 }
 
 /// See [`Body::Cancel`].

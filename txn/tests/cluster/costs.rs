@@ -105,7 +105,9 @@ fn what_follows_the_answer_to_commits_over_crews_is_shared() {
     cluster.run(async {
         let (nodes, db) = lay_out(&cluster, true).await;
         let between = || cluster.frames(nodes.first, nodes.accounts);
-        let before = (entries(&cluster, nodes.first), between());
+        let answered = || cluster.frames(nodes.accounts, nodes.gateway);
+        let before = (entries(&cluster, nodes.first), between(), answered());
+        cluster.spawned.lock().clear();
         let client = async |client: usize| {
             for turn in 0..EACH {
                 transfer(&db, Isolation::Serializable, client * EACH + turn, async {}).await;
@@ -119,6 +121,12 @@ fn what_follows_the_answer_to_commits_over_crews_is_shared() {
         let commits = (CLIENTS * EACH) as u64;
         assert!((2 * commits..2 * commits + commits / 3).contains(&entries), "{entries} entries");
         assert!(between <= commits / 10, "{between} requests between leaseholders");
+        let mut spawned = cluster.spawned.lock().clone();
+        spawned.retain(|name| *name != "log spare");
+        assert!(spawned.len() as u64 <= commits / 10, "workers are woken for {spawned:?}");
+        // The lock and the commit are answered at once, the end of the session with one of the next.
+        let answers = answered() - before.2;
+        assert!(answers <= 2 * commits + commits / 10, "{answers} frames with answers");
         for node in 0..NODES {
             let db = cluster.db(node).expect("it runs");
             assert_nothing_is_left(&**db.store().engine(), &db);

@@ -29,6 +29,30 @@ pub struct Cluster {
     pub crashes: Cell<u32>,
     /// Frames of requests and their answers that each node has sent to each.
     sent: Vec<Arc<Mutex<[u64; NODES]>>>,
+    /// The names of the tasks that the nodes have given their workers.
+    pub spawned: Arc<Mutex<Vec<&'static str>>>,
+}
+
+/// A node's runtime, which notes them.
+struct Noting(Arc<dyn Runtime>, Arc<Mutex<Vec<&'static str>>>);
+
+impl Runtime for Noting {
+    fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        self.1.lock().push(name);
+        self.0.spawn(name, task);
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.0.sleep(duration)
+    }
+
+    fn yield_now(&self) -> BoxFuture<'static, ()> {
+        self.0.yield_now()
+    }
+
+    fn blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
+        self.0.blocking(name, work)
+    }
 }
 
 /// A node's transport, which counts them.
@@ -64,6 +88,7 @@ impl Cluster {
             config,
             crashes: Cell::new(0),
             sent: (0..nodes).map(|_| Arc::default()).collect(),
+            spawned: Arc::default(),
         }
     }
 
@@ -88,7 +113,8 @@ impl Cluster {
     pub async fn start(&self, node: usize) {
         let machine = &self.machines[node];
         let transport = Counting(self.network.endpoint(id(node), &machine.env), Arc::clone(&self.sent[node]));
-        let env = machine.env.seams_with(Arc::new(transport));
+        let mut env = machine.env.seams_with(Arc::new(transport));
+        env.runtime = Arc::new(Noting(env.runtime, Arc::clone(&self.spawned)));
         let voters = self.founded_with[node].clone();
         let founding = Founding { cluster: Some([7; 16]), store: id(node), voters };
         let store =
