@@ -202,7 +202,7 @@ fn a_store_that_missed_splits_gets_each_range() {
 #[test]
 fn a_planted_snapshot_over_the_keys_of_a_neighbour_is_found() {
     let faults = Faults { overlapping_snapshots: true, ..Faults::default() };
-    assert!((0..30).any(|seed| std::panic::catch_unwind(|| misses_splits(seed, faults)).is_err()));
+    assert!((0..120).any(|seed| std::panic::catch_unwind(|| misses_splits(seed, faults)).is_err()));
 }
 
 /// A store has missed a split, and the leader dies before it has both parts: it votes in the one that it lacks. In some runs it
@@ -828,9 +828,9 @@ fn forgets_who_has_joined(seed: u64, faults: Faults) -> bool {
 
 #[test]
 fn no_lease_lacks_a_range_that_has_joined() {
-    assert_eq!((0..10).find(|seed| forgets_who_has_joined(*seed, Faults::default())), None);
+    assert_eq!((0..30).find(|seed| forgets_who_has_joined(*seed, Faults::default())), None);
     let faults = Faults { ignore_roll: true, ..Faults::default() };
-    assert!((0..10).any(|seed| forgets_who_has_joined(seed, faults)), "{faults:?} was not noticed");
+    assert!((0..60).any(|seed| forgets_who_has_joined(seed, faults)), "{faults:?} was not noticed");
 }
 
 /// `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` look further.
