@@ -390,6 +390,11 @@ impl Db {
         self.resumed.load(Ordering::Relaxed)
     }
 
+    /// Large transactions that have intents under this node's leases: open ones, and those that are being resolved.
+    pub fn intent_holders(&self) -> u64 {
+        self.leaseholders().iter().map(|leaseholder| leaseholder.holders.count() as u64).sum()
+    }
+
     /// The gateway of `node` still waits for an answer.
     pub(crate) fn heard(&self, node: NodeId) {
         for leaseholder in self.leaseholders() {

@@ -886,6 +886,52 @@ fn a_commit_knows_of_what_a_large_one_has_resolved_so_far() {
     });
 }
 
+/// Also who has begun to wait before the commit, and who refreshes what he has read across it.
+#[test]
+fn who_needs_one_key_of_a_large_transaction_waits_for_no_others_to_be_resolved() {
+    let world = World::new(15);
+    let db = world.open(DbConfig::default());
+    let (executor, engine) = (Arc::clone(&world.executor), Arc::clone(&world.engine));
+    world.executor.run(async move {
+        use cairn_kv::seam::Runtime;
+        let runtime = support::Tasks(executor);
+        let left = || mvcc::locks(&*engine, b"k", b"l", 1000).expect("reads").len();
+        let (mut large, value) = (begin(&db), "v".repeat(70 << 10));
+        for number in 0..300 {
+            put(&mut large, &format!("k{number:03}"), &value).await;
+        }
+        assert!(!mvcc::locks(&*engine, b"k200", b"k201", 1).expect("reads").is_empty());
+        let (mut right, mut wrong) = (begin(&db), begin(&db));
+        assert_eq!(get(&mut right, "k280x").await, None);
+        assert_eq!(get(&mut wrong, "k270").await, None);
+        let mut early = db.begin(options(Isolation::ReadCommitted, 1));
+        let writes_early = async {
+            put(&mut early, "k200", "early").await;
+            early.commit().await.expect("commit");
+        };
+        let commits = async {
+            runtime.sleep(Duration::from_millis(1)).await;
+            large.commit().await.expect("commit");
+        };
+        tokio::join!(biased; writes_early, commits);
+        set(&db, &[("k290", "late")]).await;
+        // Both have to commit behind this read.
+        assert_eq!(scan(&mut begin(&db), "x", "z", false, 9).await, "");
+        put(&mut right, "x", "right").await;
+        right.commit().await.expect("commit");
+        put(&mut wrong, "y", "wrong").await;
+        assert!(matches!(wrong.commit().await, Err(TxnError::Retry { .. })));
+        assert!(left() > 150, "{} intents are left", left());
+        while left() > 0 {
+            runtime.sleep(Duration::from_millis(1)).await;
+        }
+        let mut txn = begin(&db);
+        for (key, expected) in [("k199", &*value), ("k200", "early"), ("k290", "late"), ("k299", &value)] {
+            assert!(get(&mut txn, key).await.as_deref() == Some(expected), "{key}");
+        }
+    });
+}
+
 /// Where all was deleted, too, which scans remember and go over.
 #[test]
 fn what_has_committed_is_all_there_while_it_is_resolved() {

@@ -375,8 +375,8 @@ impl Leaseholder {
     /// Whether nothing has taken effect on a latched key since `stamp` was taken; false where only the
     /// engine knows.
     fn is_unwritten(&self, key: &[u8], hash: KeyHash, stamp: Stamp, own: Option<&Arc<IntentHolder>>) -> bool {
-        // Stamps tell of resolved intents when all of a transaction's are resolved, before it leaves:
-        // while one is in flight, the key may be resolved already.
+        // Stamps tell of resolved intents a moment after they are: while their transaction is there, the key may be
+        // resolved already.
         !self.holders.may_hold(key, own) && stamp == self.slots.stamp(hash)
     }
 

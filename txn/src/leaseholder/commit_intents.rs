@@ -229,6 +229,10 @@ pub(super) async fn end(
     (commit_ts, ignored_seqs): (Timestamp, &[u32]),
     others_need: bool,
 ) {
+    if !commit_ts.is_zero() {
+        // Who has waited for one of its keys waits for that one to be resolved from now on.
+        leaseholder.locks.release_adopted(holder.who.owner);
+    }
     while let Some(earlier) = leaseholder.holders.earlier(holder, commit_ts) {
         earlier.makes_way(holder).await;
         if earlier.is_lost() {

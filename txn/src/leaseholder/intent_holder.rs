@@ -15,12 +15,12 @@
 //! ([`super::read`]): they need not wait until all are moved to where versions stand, which for a million rows takes seconds. What
 //! makes that right:
 //!
-//! - an intent's key has no newer version: whoever would write it waits until it is resolved. Only blocks of intents go on top of
+//! - an intent's key has no newer version: whoever would write it has it resolved first ([`super::unresolved`]). Only blocks of intents go on top of
 //!   what is committed ([`super::write_blocks`]), and are resolved after it. So of what a read finds, intents of the transaction that
 //!   has committed last come first, and versions last;
 //! - intents turn into versions in one step for each key. A read looks for them before it looks at versions, and so misses none;
 //! - who has to find *everything* where versions stand (thresholds of garbage collection, closed timestamps, a refresh across the
-//!   commit) says up to where it knows of commits already, and waits for the others to be resolved.
+//!   commit) says up to where it knows of commits already, and waits until the others are resolved where it looks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -37,14 +37,12 @@ use super::admit::behind;
 use super::commit::{KeyWrite, TxnIdentity};
 use super::lock_table::Requester;
 use super::read::SeenIntents;
+use super::unresolved::Unresolved;
 use super::write_intents::intent_bytes;
 
 /// One in so many keys, or the next after so many bytes, is remembered to cut the resolution by.
 pub(super) const SAMPLE_KEYS: usize = 512;
 pub(super) const SAMPLE_BYTES: usize = 64 << 10;
-
-/// Samples to a piece of the resolution: some 2,000 keys or 256 KiB.
-const SAMPLES_PER_PIECE: usize = 4;
 
 /// How far a transaction with intents has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,12 +58,21 @@ enum Status {
 }
 
 /// What a read has to wait for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Until {
     /// Whether the transaction commits.
     Decided,
-    /// That its intents are resolved.
+    /// That its intents in a span are resolved; an empty end is no bound.
+    Resolved(Box<(Bytes, Bytes)>),
+    /// That nothing of it is left.
     Finished,
+}
+
+impl Until {
+    /// That the intents in `[start, end)` are resolved.
+    pub fn resolved(start: &[u8], end: &[u8]) -> Until {
+        Until::Resolved(Box::new((Bytes::copy_from_slice(start), Bytes::copy_from_slice(end))))
+    }
 }
 
 /// A transaction with intents.
@@ -87,8 +94,10 @@ pub struct IntentHolder {
     ending: AtomicBool,
     /// Its commit is under way and will not be known before the node restarts.
     lost: AtomicBool,
-    /// Somebody waits until its intents are resolved.
-    awaited: AtomicBool,
+    /// What is left of its intents. Locked after `status`.
+    pub(super) unresolved: Mutex<Unresolved>,
+    /// Somebody has begun to wait for some of them.
+    pub(super) is_wanted: Notify,
     /// Those that are resolved after it, as they have written the same keys.
     later: Mutex<Vec<Weak<IntentHolder>>>,
     changed: Notify,
@@ -110,9 +119,9 @@ struct Written {
 }
 
 impl IntentHolder {
-    /// Makes sure that it commits above `ts`, if it can still do so; else a reader at `ts` has to wait. Of what was committed up to
-    /// `known` it takes the intents for versions.
-    pub fn push(&self, ts: Timestamp, known: Timestamp) -> Option<Until> {
+    /// Makes sure that it commits above `ts`, if it can still do so; else a reader of `[start, end)` at `ts` has to wait. Of what was
+    /// committed up to `known` it takes the intents for versions.
+    fn push(&self, start: &[u8], end: &[u8], (ts, known): (Timestamp, Timestamp)) -> Option<Until> {
         let mut status = self.status.lock();
         match &mut *status {
             Status::Pending(least) => {
@@ -121,7 +130,8 @@ impl IntentHolder {
             }
             Status::Committing(commit_ts) => (*commit_ts <= ts).then_some(Until::Decided),
             Status::Committed(commit_ts) => {
-                (*commit_ts <= ts && *commit_ts > known).then_some(Until::Finished)
+                let waits = *commit_ts <= ts && *commit_ts > known && self.unresolved.lock().overlaps(start, end);
+                waits.then(|| Until::resolved(start, end))
             }
             Status::Finished => None,
         }
@@ -129,7 +139,7 @@ impl IntentHolder {
 
     /// It has written at `ts`, and commits above.
     pub fn rise_above(&self, ts: Timestamp) {
-        let is_settled = self.push(ts, Timestamp::ZERO).is_some();
+        let is_settled = self.push(b"", b"", (ts, Timestamp::ZERO)).is_some();
         assert!(!is_settled, "a transaction that writes has not settled its commit");
     }
 
@@ -300,24 +310,19 @@ impl IntentHolder {
         self.written.lock().bounds.clone()
     }
 
-    /// The spans to resolve: some of them together make a command.
+    /// The pieces to resolve, each from one sample to the next: one or some of them make a command.
     pub fn spans(&self) -> Vec<(Bytes, Bytes)> {
         let mut written = self.written.lock();
         let Some((low, high)) = written.bounds.clone() else { return Vec::new() };
         written.samples.sort_unstable();
         written.samples.dedup();
         let mut spans = Vec::new();
-        let (mut start, mut samples) = (low, 0);
+        let mut start = low;
         for cut in &written.samples {
             // A block is resolved with the intents that its keys have beside.
-            if samples >= SAMPLES_PER_PIECE
-                && *cut > start
-                && self.block_over(cut).is_none_or(|first| first == *cut)
-            {
-                spans.push((start, cut.clone()));
-                (start, samples) = (cut.clone(), 0);
+            if *cut > start && self.block_over(cut).is_none_or(|first| first == *cut) {
+                spans.push((std::mem::replace(&mut start, cut.clone()), cut.clone()));
             }
-            samples += 1;
         }
         spans.push((start, behind(&high).into()));
         spans
@@ -346,10 +351,10 @@ impl IntentHolder {
         self.bounds.read().as_ref().is_some_and(|(low, high)| low.as_ref() <= key && key <= high.as_ref())
     }
 
-    /// Runs `act` if it is not finished, and not before or after: it cannot finish meanwhile.
-    pub fn unless_finished<R>(&self, act: impl FnOnce() -> R) -> Option<R> {
+    /// Runs `act` if it has neither committed nor finished, and cannot do so meanwhile.
+    pub fn while_it_locks<R>(&self, act: impl FnOnce() -> R) -> Option<R> {
         let status = self.status.lock();
-        (*status != Status::Finished).then(act)
+        matches!(*status, Status::Pending(_) | Status::Committing(_)).then(act)
     }
 
     /// The outcome of its commit is unknown: nobody can be told before the node restarts.
@@ -363,15 +368,16 @@ impl IntentHolder {
         self.lost.load(Ordering::SeqCst)
     }
 
-    /// Somebody needs its intents resolved: that is not to be put off for others' sake.
-    pub fn hurry(&self) {
-        self.awaited.store(true, Ordering::SeqCst);
+    /// What it had in a span is resolved, and that is told to stamps, gaps and last writes.
+    pub(super) fn has_resolved(&self, start: &Bytes, end: &Bytes) {
+        self.unresolved.lock().remove(start, end);
+        self.changed.notify_waiters();
     }
 
-    /// Whether somebody waits until its intents are resolved.
+    /// Whether somebody waits until some of its intents are resolved.
     pub fn is_awaited(&self) -> bool {
-        self.awaited.load(Ordering::SeqCst)
-            || self.later.lock().iter().filter_map(Weak::upgrade).any(|later| later.is_awaited())
+        let is_wanted = self.unresolved.lock().is_wanted();
+        is_wanted || self.later.lock().iter().filter_map(Weak::upgrade).any(|later| later.is_awaited())
     }
 
     /// Waits until its intents are resolved, for the sake of those of `later`: there is no hurry unless somebody waits for
@@ -396,8 +402,9 @@ impl IntentHolder {
 
     /// The same, or when it is about to commit at another timestamp than `at`, unless that is zero.
     pub async fn has_come_or_left(&self, until: Until, at: Timestamp) {
-        if until == Until::Finished {
-            self.hurry();
+        if let Until::Resolved(span) = &until {
+            self.unresolved.lock().want(&span.0, &span.1);
+            self.is_wanted.notify_one();
         }
         self.comes(until, at).await;
     }
@@ -409,7 +416,11 @@ impl IntentHolder {
                 Status::Finished => true,
                 Status::Pending(_) => false,
                 Status::Committing(commit_ts) => !at.is_zero() && commit_ts != at,
-                Status::Committed(_) => until == Until::Decided,
+                Status::Committed(_) => match &until {
+                    Until::Decided => true,
+                    Until::Resolved(span) => !self.unresolved.lock().overlaps(&span.0, &span.1),
+                    Until::Finished => false,
+                },
             };
             if is_there || self.is_lost() {
                 return;
@@ -462,7 +473,8 @@ impl IntentHolders {
             written: Mutex::default(),
             ending: AtomicBool::new(false),
             lost: AtomicBool::new(false),
-            awaited: AtomicBool::new(false),
+            unresolved: Mutex::default(),
+            is_wanted: Notify::new(),
             later: Mutex::default(),
             changed: Notify::new(),
         });
@@ -541,6 +553,11 @@ impl IntentHolders {
         }
     }
 
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        self.count.load(Ordering::SeqCst)
+    }
+
     /// Whether there are no intents at all.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -559,7 +576,7 @@ impl IntentHolders {
         let holders = self.holders.read();
         let mut others =
             holders.iter().filter(|holder| !is_own(holder, own) && holder.may_overlap(start, end));
-        others.find_map(|holder| Some((Arc::clone(holder), holder.push(ts, known)?)))
+        others.find_map(|holder| Some((Arc::clone(holder), holder.push(start, end, (ts, known))?)))
     }
 
     /// Transactions that have committed at or below `ts` and may have intents in `[start, end)`, in the order of their commits.

@@ -131,16 +131,27 @@ impl Leaseholder {
             if !patience.waits() && !holder.is_ending() {
                 return Err(TxnError::LockTimeout);
             }
-            holder.hurry();
-            let yielded = holder
-                .unless_finished(|| self.locks.yield_to(who, key, *hash, strength, *before, holder.who));
+            let yielded =
+                holder.while_it_locks(|| self.locks.yield_to(who, key, *hash, strength, *before, holder.who));
             if let Some(attempt) = yielded {
                 // Whoever does not wait for locks waits for a transaction that is decided, and only tidied up after.
                 let patience =
                     Patience { timeout: patience.timeout.filter(|_| patience.waits()), ..patience };
                 Box::pin(self.wait_for_lock(attempt, patience)).await?;
+            } else {
+                Box::pin(self.have_resolved(holder, key, patience.cancel)).await?;
             }
         }
+    }
+
+    /// Has the intent on `key` of a transaction that has committed resolved before its others. That waits for no lock.
+    async fn have_resolved(
+        &self,
+        holder: Arc<IntentHolder>,
+        key: &[u8],
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        self.wait_for(Obstacle::Commit(holder, Until::resolved(key, &behind(key))), Timestamp::MAX, cancel).await
     }
 
     /// Locks those of some keys that nobody else has locked, or has changed since they were read, in their order, until there
@@ -185,9 +196,7 @@ impl Leaseholder {
                 match self.intent_of_other(key, own.map(|own| own.holder))? {
                     None => break true,
                     // It has locked nothing any more, and is only tidied up after.
-                    Some(holder) if holder.is_committed() => {
-                        self.wait_for(Obstacle::Commit(holder, Until::Finished), read_ts, cancel).await?;
-                    }
+                    Some(holder) if holder.is_committed() => self.have_resolved(holder, key, cancel).await?,
                     Some(_) => break false,
                 }
             };

@@ -306,11 +306,12 @@ impl LockTable {
             inner.keep(owner, key, hash, Strengths::NONE);
         }
         inner.settled.remove(&owner);
-        if !inner.adopted.is_empty() {
-            for (key, hash) in inner.adopted.remove(&owner).unwrap_or_default() {
-                inner.keep(owner, &key, hash, Strengths::NONE);
-            }
-        }
+        inner.release_adopted(owner);
+    }
+
+    /// Releases the locks that `owner` has here only because others have met its intents ([`LockTable::yield_to`]).
+    pub fn release_adopted(&self, owner: Owner) {
+        self.inner.lock().release_adopted(owner);
     }
 
     /// Says whether a transaction of another node has settled its commit over crews. Its locks go behind the answer, when its session may
@@ -491,6 +492,14 @@ impl Entry {
 }
 
 impl Inner {
+    fn release_adopted(&mut self, owner: Owner) {
+        if !self.adopted.is_empty() {
+            for (key, hash) in self.adopted.remove(&owner).unwrap_or_default() {
+                self.keep(owner, &key, hash, Strengths::NONE);
+            }
+        }
+    }
+
     fn find(&self, key: &[u8], hash: KeyHash) -> Option<&Entry> {
         self.entries.find(hash.0, |entry| entry.key.0 == key)
     }

@@ -55,6 +55,7 @@ pub mod slot;
 pub mod staging;
 pub mod tenure;
 pub mod timestamp_cache;
+mod unresolved;
 pub mod watched;
 pub mod write_blocks;
 pub mod write_intents;

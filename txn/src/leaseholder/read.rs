@@ -315,7 +315,7 @@ impl Leaseholder {
         if self.faults.blind_to_unresolved {
             unresolved.clear();
         }
-        // Who is resolving them says at the end where he has written: until then gaps may lie over it.
+        // Who is resolving them says afterwards where he has written: until then gaps may lie over it.
         let gaps = unresolved.is_empty().then_some(&*self.gaps);
         let mut views: Vec<SeenIntents<'_>> = unresolved.iter().map(|holder| holder.as_versions()).collect();
         views.extend(own.filter(|own| own.holder.may_overlap(start, end)));

@@ -4,8 +4,8 @@
 //! No latches: others that want to write such a key wait for the holder; readers above the commit
 //! timestamp see what is committed before and after, those below are not concerned.
 //!
-//! So there is no hurry until somebody waits: while others are at work, most of the time is theirs. And each command is small while they
-//! commit, hurry or not, as their commits wait for it.
+//! So there is no hurry until somebody waits, and then only for what he waits for ([`super::unresolved`]): while others are at work,
+//! most of the time is theirs. And each command is small while they commit, hurry or not, as their commits wait for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +14,32 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan};
 use cairn_kv::mvcc::TxnId;
+use parking_lot::Mutex;
 
 use super::Leaseholder;
 use super::intent_holder::IntentHolder;
 use super::ranges::does_nothing;
+use super::unresolved::Unresolved;
 use crate::{CancelToken, TxnError};
 
-/// Between two commands others have so many times as long as the last one took, if there are any, up to a longest pause.
-const TIMES_FOR_OTHERS: u32 = 3;
+/// No pause between two commands is longer.
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// Spans that one command resolves where no commit waits for it: some 8,000 keys or 1 MiB, for new rows a table.
-const TOGETHER: usize = 4;
+/// How a resolution shares the log and the processors.
+struct Pace {
+    /// Pieces in a command, each of some 500 keys or 64 KiB.
+    pieces: usize,
+    /// Between two commands others have so many times as long as the last one took.
+    pause: u32,
+}
+
+impl Pace {
+    /// For new rows a command makes a table.
+    const ALONE: Pace = Pace { pieces: 16, pause: 0 };
+    const BESIDE_READERS: Pace = Pace { pieces: 4, pause: 3 };
+    const BESIDE_WRITERS: Pace = Pace { pieces: 1, pause: 3 };
+    const AWAITED_BESIDE_WRITERS: Pace = Pace { pieces: 4, pause: 1 };
+}
 
 /// Who has committed so lately is still at work.
 const AT_WORK_MICROS: u64 = 1_000_000;
@@ -44,16 +58,14 @@ impl Leaseholder {
         mut last: Option<RawWrite>,
         holder: Option<&IntentHolder>,
     ) -> Result<(), TxnError> {
-        let (mut rest, env) = (spans, self.store.env());
-        while !rest.is_empty() {
-            let may_wait = holder.is_some_and(|holder| !commit_ts.is_zero() && !holder.is_awaited());
-            let others_commit = holder.is_some() && !commit_ts.is_zero() && self.has_commits_since(commit_ts);
-            let makes_room = may_wait && (others_commit || !self.live.is_idle());
-            let count = if makes_room || others_commit { 1 } else { TOGETHER.min(rest.len()) };
-            let part;
-            (part, rest) = rest.split_at(count);
+        let (env, alone) = (self.store.env(), Mutex::<Unresolved>::default());
+        let unresolved = holder.map_or(&alone, |holder| &holder.unresolved);
+        unresolved.lock().begin(spans);
+        loop {
+            let pace = self.pace(holder, commit_ts);
+            let Some(((start, end), is_last)) = unresolved.lock().next(pace.pieces) else { break };
             // Keys of other crews may lie between.
-            let parts = self.own_parts(&part[0].0, &part[part.len() - 1].1).into_iter();
+            let parts = self.own_parts(&start, &end).into_iter();
             let parts = parts.map(|(start, end)| ResolveSpan {
                 start,
                 end,
@@ -64,34 +76,58 @@ impl Leaseholder {
             let effects = Effects {
                 format: EFFECTS_FORMAT,
                 resolves: parts.collect(),
-                local: if rest.is_empty() { last.take().into_iter().collect() } else { Vec::new() },
+                local: if is_last { last.take().into_iter().collect() } else { Vec::new() },
                 ..Effects::default()
             };
             self.make_room().await?;
             let began = env.clock.monotonic_nanos();
             self.propose_until_done(effects).await?;
-            if !rest.is_empty() && makes_room {
-                let took = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(began));
-                env.runtime.sleep((took * TIMES_FOR_OTHERS).min(LONGEST_PAUSE)).await;
-            } else {
+            self.tell_resolved(&start, &end, commit_ts);
+            match holder {
+                Some(holder) => holder.has_resolved(&start, &end),
+                None => alone.lock().remove(&start, &end),
+            }
+            match holder.filter(|_| !is_last && pace.pause > 0) {
+                Some(holder) => {
+                    let took = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(began));
+                    tokio::select! {
+                        biased;
+                        () = holder.is_wanted.notified() => {}
+                        () = env.runtime.sleep((took * pace.pause).min(LONGEST_PAUSE)) => {}
+                    }
+                }
                 // Nothing here need wait, and what was spawned meanwhile (a flush) may stand behind this task,
                 // where no other worker takes it.
-                env.runtime.yield_now().await;
+                None => env.runtime.yield_now().await,
             }
         }
         if let Some(last) = last {
             let effects = Effects { format: EFFECTS_FORMAT, local: vec![last], ..Effects::default() };
             self.propose_until_done(effects).await?;
         }
+        Ok(())
+    }
+
+    fn pace(&self, holder: Option<&IntentHolder>, commit_ts: Timestamp) -> Pace {
+        let Some(holder) = holder.filter(|_| !commit_ts.is_zero()) else { return Pace::ALONE };
+        match (self.has_commits_since(commit_ts), holder.is_awaited()) {
+            (true, true) => Pace::AWAITED_BESIDE_WRITERS,
+            (true, false) => Pace::BESIDE_WRITERS,
+            (false, false) if !self.live.is_idle() => Pace::BESIDE_READERS,
+            (false, _) => Pace::ALONE,
+        }
+    }
+
+    /// Before anybody goes on who has waited for the span: what says that nothing was written there must not say so any more.
+    fn tell_resolved(&self, start: &[u8], end: &[u8], commit_ts: Timestamp) {
         self.slots.wrote_span();
         if !commit_ts.is_zero() {
-            spans.iter().for_each(|(start, end)| self.gaps.wrote_span(start, end));
+            self.gaps.wrote_span(start, end);
             if !self.faults.forget_writes {
-                spans.iter().for_each(|(start, end)| self.last_writes.wrote_span(start, end, commit_ts));
+                self.last_writes.wrote_span(start, end, commit_ts);
             }
             self.committed(commit_ts);
         }
-        Ok(())
     }
 
     /// Whether others have committed lately, and behind `own`.
