@@ -554,6 +554,19 @@ fn a_reopened_engine_knows_its_thresholds() {
 }
 
 #[test]
+fn tables_that_wait_to_be_merged_are_counted() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap();
+    for tables in 1..=3 {
+        put(&engine, Cf::History, &[("a", "1"), ("z", "2")]);
+        engine.flush().unwrap();
+        assert_eq!(engine.stats().unmerged_tables, tables);
+    }
+    engine.compact(Cf::History, b"", b"").unwrap();
+    assert!(engine.stats().unmerged_tables < 3);
+}
+
+#[test]
 fn sizes_are_told() {
     for subject in Subject::both() {
         let engine = subject.engine();

@@ -15,6 +15,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{Cf, Engine, SharedEngine};
@@ -58,6 +59,11 @@ const PASSED_FOR_KEY: u64 = 4;
 /// How many times the memtable bytes that cause a flush may be there while one is under way, before those
 /// who write in bulk wait for it.
 const MEMTABLES_WHILE_FLUSHING: u64 = 3;
+
+/// For each table that waits to be merged beyond so many, each command in bulk waits for so long: a pace is found that compactions keep
+/// up with, before the engine slows everybody down.
+const UNMERGED_TABLES: u64 = 20;
+const PAUSE_FOR_A_TABLE: Duration = Duration::from_millis(1);
 
 impl Inner {
     /// Starts a flush if one is due. Called after every batch: cheap when none is.
@@ -112,10 +118,13 @@ impl Inner {
         self.env.runtime.spawn("flush", Box::pin(async move { drop(inner.flush_and_truncate().await) }));
     }
 
-    /// Waits while memtables are so large that flushes do not keep up with what is written in bulk.
+    /// Waits where flushes or compactions do not keep up with what is written in bulk.
     pub(crate) async fn make_room(self: &Arc<Self>) -> Result<(), StoreError> {
-        let limit = MEMTABLES_WHILE_FLUSHING * self.config.flush_memtable_bytes;
-        if self.engine.stats().memtable_bytes < limit {
+        let (stats, limit) = (self.engine.stats(), MEMTABLES_WHILE_FLUSHING * self.config.flush_memtable_bytes);
+        if stats.unmerged_tables > UNMERGED_TABLES {
+            self.env.runtime.sleep(PAUSE_FOR_A_TABLE * (stats.unmerged_tables - UNMERGED_TABLES) as u32).await;
+        }
+        if stats.memtable_bytes < limit {
             return Ok(());
         }
         let _turn = self.flush.turn.lock().await;

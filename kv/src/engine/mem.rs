@@ -317,7 +317,7 @@ impl Engine for MemEngine {
             .flat_map(|cf| state.flushed.get(*cf).iter())
             .map(|(key, value)| (key.len() + value.len()) as u64)
             .sum();
-        EngineStats { memtable_bytes: state.unflushed_bytes, table_bytes }
+        EngineStats { memtable_bytes: state.unflushed_bytes, table_bytes, unmerged_tables: 0 }
     }
 }
 

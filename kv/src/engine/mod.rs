@@ -197,6 +197,8 @@ pub struct EngineStats {
     pub memtable_bytes: u64,
     /// Bytes of live table files, all families.
     pub table_bytes: u64,
+    /// Tables that wait to be merged with others, in the family that has most.
+    pub unmerged_tables: u64,
 }
 
 /// What an engine held at a moment, whatever is written, compacted or collected since. It keeps what it shows from

@@ -599,9 +599,11 @@ impl Engine for RocksEngine {
 
     fn stats(&self) -> EngineStats {
         let sum = |name: &str| Cf::ALL.iter().map(|cf| self.int_property(*cf, name)).sum();
+        let unmerged = Cf::ALL.map(|cf| self.int_property(cf, "rocksdb.num-files-at-level0"));
         EngineStats {
             memtable_bytes: sum("rocksdb.cur-size-all-mem-tables"),
             table_bytes: sum("rocksdb.live-sst-files-size"),
+            unmerged_tables: unmerged.into_iter().max().unwrap_or(0),
         }
     }
 }
@@ -721,6 +723,8 @@ fn db_options(options: &RocksOptions, read_only: bool) -> Options {
     db.set_manifest_preallocation_size(64 << 10);
     db.set_max_manifest_file_size(16 << 20);
     db.set_bytes_per_sync(1 << 20);
+    // Else who has read them last frees memtables and removes tables, which may be the log's driver.
+    db.set_avoid_unnecessary_blocking_io(true);
     db.set_keep_log_file_num(4);
     db.set_max_log_file_size(4 << 20);
     db.set_log_level(LogLevel::Warn);
@@ -753,8 +757,9 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
     // Flushes come from the store, many keys or bytes at a time: they must never wait long. Each table that waits to be
     // merged costs reads of `data` a look at its filter; the others are read seldom, and most of `lock` has gone before.
     family.set_level_zero_file_num_compaction_trigger(if cf == Cf::Data { 4 } else { 12 });
-    family.set_level_zero_slowdown_writes_trigger(32);
-    family.set_level_zero_stop_writes_trigger(64);
+    // RocksDB slows all writers down, and they are one: the log's driver. The store holds back those who write in bulk long before.
+    family.set_level_zero_slowdown_writes_trigger(64);
+    family.set_level_zero_stop_writes_trigger(96);
     // What is written in one place makes tables there anew, and not all others. The levels below have larger ones.
     family.set_target_file_size_base(16 << 20);
     family.set_target_file_size_multiplier(2);

@@ -453,7 +453,7 @@ size_t cairn_iterator_close(cairn_iterator* iterator) {
   DBImpl* db = iterator->state.db;
   SuperVersion* version = iterator->state.version;
   delete iterator;
-  db->CleanupIteratorSuperVersion(version, /*background_purge=*/false);
+  db->CleanupIteratorSuperVersion(version, /*background_purge=*/true);
   return superseded;
 }
 
