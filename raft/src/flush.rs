@@ -120,9 +120,13 @@ impl Inner {
 
     /// Waits where flushes or compactions do not keep up with what is written in bulk.
     pub(crate) async fn make_room(self: &Arc<Self>) -> Result<(), StoreError> {
-        let (stats, limit) = (self.engine.stats(), MEMTABLES_WHILE_FLUSHING * self.config.flush_memtable_bytes);
+        let (stats, limit) =
+            (self.engine.stats(), MEMTABLES_WHILE_FLUSHING * self.config.flush_memtable_bytes);
         if stats.unmerged_tables > UNMERGED_TABLES {
-            self.env.runtime.sleep(PAUSE_FOR_A_TABLE * (stats.unmerged_tables - UNMERGED_TABLES) as u32).await;
+            self.env
+                .runtime
+                .sleep(PAUSE_FOR_A_TABLE * (stats.unmerged_tables - UNMERGED_TABLES) as u32)
+                .await;
         }
         if stats.memtable_bytes < limit {
             return Ok(());

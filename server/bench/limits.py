@@ -1,12 +1,15 @@
-"""Cairn beside itself under conflicts, large transactions and many ranges: what `bench.py --limits` runs.
+"""Cairn under conflicts, large transactions and many ranges: what `bench.py --limits` runs.
 
 Conflicts and large transactions meet as many nodes as --nodes says, idle ranges always three. Nodes have the cache that
-they have by default, and split ranges by size also where one is alone.
+they have by default, and split ranges by size also where one is alone. One PostgreSQL has the same large transactions
+afterwards, which says what the machine can do.
 """
 
 import contextlib
+import os
 import pathlib
 import random
+import shutil
 import signal
 import statistics
 import subprocess
@@ -14,13 +17,15 @@ import tempfile
 import time
 
 import replicated
-from peers import Cairn, bounded, check_balances, counted, progress
+from peers import Cairn, Postgres, bounded, check_balances, counted, free_port, progress
 from replicated import NODES, CairnCluster, cpu_seconds
 
 CACHE_MIB = 256
 
 # Bytes of a row that is loaded, as text: two million are a GiB.
 ROW_BYTES = 537
+
+CREATE_LARGE = "CREATE TABLE large (id int PRIMARY KEY, n int, filler text)"
 
 # Others change single rows of a table of their own, so many a second.
 OTHERS_ROWS, OTHERS_RATE = 10_000, 300
@@ -50,16 +55,18 @@ def started(args, root, nodes):
         cairn = (Cairn if nodes == 1 else CairnCluster)(own, args.cairn)
         for node in cairn.nodes:
             node.cache_mib = CACHE_MIB
+            node.http = f"127.0.0.1:{free_port()}"
             node.options += ["--range-max-size", f"{args.range_mib}MiB"]
         try:
             cairn.start()
-            cairn.psql(
-                "CREATE TABLE others (id int PRIMARY KEY, n int)",
-                f"INSERT INTO others SELECT generate_series(1, {OTHERS_ROWS}), 0",
-            )
+            make_others(cairn)
             yield cairn
         finally:
             cairn.stop()
+
+
+def make_others(peer):
+    peer.psql("CREATE TABLE others (id int PRIMARY KEY, n int)", f"INSERT INTO others SELECT generate_series(1, {OTHERS_ROWS}), 0")
 
 
 def conflicts(args, cairn):
@@ -90,25 +97,31 @@ def large(args, cairn, root, script):
     fillers = [chance.randbytes((ROW_BYTES - 11) // 2).hex() for _ in range(4096)]
     with open(path, "w") as out:
         out.writelines(f"{i:07}\t0\t{fillers[i % len(fillers)]}\n" for i in range(args.large_rows))
-    cairn.psql("CREATE TABLE large (id int PRIMARY KEY, n int, filler text)")
+    statements = {
+        f"COPY of {path.stat().st_size >> 20:,} MiB": f"\\copy large from '{path}'",
+        f"UPDATE of {args.large_rows:,} rows": "UPDATE large SET n = n + 1",
+    }
+    # Or the system would write it down beside the first of them.
+    os.sync()
+    theirs = large_at_postgres(args, root, script, statements)
+    cairn.psql(CREATE_LARGE)
     _, usual = beside(cairn, script, lambda: time.sleep(args.runs * args.seconds))
     rows = []
-    for name, statement in [
-        (f"COPY of {path.stat().st_size >> 20:,} MiB", f"\\copy large from '{path}'"),
-        (f"UPDATE of {args.large_rows:,} rows", "UPDATE large SET n = n + 1"),
-    ]:
+    for name, statement in statements.items():
         for node in cairn.nodes:
             node.forget_peak()
         seconds, p99 = beside(cairn, script, lambda: cairn.timed(statement))
-        # Who writes one of the rows waits for all of them.
-        last = f"UPDATE large SET n = n WHERE id = {args.large_rows - 1}"
-        resolving, p99_behind = beside(cairn, script, lambda: cairn.timed(last))
+        one = cairn.timed(f"UPDATE large SET n = n WHERE id = {args.large_rows - 1}")
+        resolving, p99_behind = beside(cairn, script, lambda: until_resolved(cairn))
         peak = max(node.resident_mib("VmHWM") for node in cairn.nodes)
         took = f"{seconds:.1f} s, and {resolving:.1f} s to resolve; {len(cairn.ranges('large'))} ranges"
         rows.append(bounded(f"{name}: MiB resident at most", peak, took, most=1024))
         rows += [
-            bounded(f"{name}: others' p99{when} against its usual", ms / usual, f"{ms:.1f} and {usual:.1f} ms", most=2)
-            for when, ms in [("", p99), (" while it is resolved", p99_behind)]
+            bounded(f"{name}: others' p99{when} against its usual", ms / usual, f"{ms:.1f} and {usual:.1f} ms; {more}", most=2)
+            for when, ms, more in [
+                ("", p99, theirs[name]),
+                (" while it is resolved", p99_behind, f"its last row is changed in {one * 1000:,.0f} ms"),
+            ]
         ]
     found = cairn.psql("SELECT count(*) FROM large WHERE n = 1").strip()
     if found != str(args.large_rows):
@@ -117,11 +130,34 @@ def large(args, cairn, root, script):
     return rows
 
 
-def beside(cairn, script, work):
+def large_at_postgres(args, root, script, statements):
+    """By the names of the statements, in words."""
+    postgres = Postgres(root)
+    try:
+        postgres.start()
+        make_others(postgres)
+        postgres.psql(CREATE_LARGE)
+        _, usual = beside(postgres, script, lambda: time.sleep(args.runs * args.seconds))
+        found = {name: beside(postgres, script, lambda: postgres.timed(text)) for name, text in statements.items()}
+    finally:
+        postgres.stop()
+    shutil.rmtree(postgres.data)
+    return {name: f"PostgreSQL {p99:.1f} and {usual:.1f} ms, for {seconds:.1f} s" for name, (seconds, p99) in found.items()}
+
+
+def until_resolved(cairn):
+    """Seconds. Nothing is asked for that would hurry it."""
+    begin = time.monotonic()
+    while any(node.metric("transactions_with_intents") for node in cairn.nodes):
+        time.sleep(0.25)
+    return time.monotonic() - begin
+
+
+def beside(peer, script, work):
     """What `work` returns, and the p99 of the others meanwhile, in ms from when each transaction was due."""
     with tempfile.TemporaryDirectory() as logs:
         arguments = ["-f", str(script), "-M", "prepared", "-c", "4", "-R", str(OTHERS_RATE), "-T", "3600"]
-        others = cairn.begin_pgbench(*arguments, "--log", f"--log-prefix={logs}/others")
+        others = peer.begin_pgbench(*arguments, "--log", f"--log-prefix={logs}/others")
         try:
             # Until then it may not know the signal by which its time is up.
             while not any(pathlib.Path(logs).iterdir()) and others.poll() is None:

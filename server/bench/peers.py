@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import time
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 BEGUN = time.monotonic()
@@ -169,6 +170,7 @@ class Cairn(Peer):
         self.first_row = None
         self.cache_mib = quarter_of_memory_mib()
         self.options = []
+        self.http = "none"
 
     @property
     def nodes(self):
@@ -178,7 +180,7 @@ class Cairn(Peer):
         certs = ["--certs-dir", str(self.store.with_name("certs"))]
         for made in (["create-ca"], ["create-node", "127.0.0.1"]):
             subprocess.run([self.binary, "cert", *made, *certs], check=True, capture_output=True)
-        command = [self.binary, "start", "--store", str(self.store), "--http-addr", "none"]
+        command = [self.binary, "start", "--store", str(self.store), "--http-addr", self.http]
         command += ["--rpc-addr", "127.0.0.1:0", *certs]
         command += ["--sql-addr", f"127.0.0.1:{self.port}", "--cache-size", f"{self.cache_mib}MiB", *self.options]
         begin = time.monotonic()
@@ -189,6 +191,10 @@ class Cairn(Peer):
     def resident_mib(self, field="VmRSS"):
         status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
         return int(re.search(rf"{field}:\s+(\d+)", status)[1]) / 1024
+
+    def metric(self, name):
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{self.http}/metrics") as answer:
+            return float(re.search(rf"^cairn_{name} (\S+)$", answer.read().decode(), re.MULTILINE)[1])
 
     def forget_peak(self):
         """VmHWM is the most that is resident from now on."""

@@ -118,7 +118,7 @@ class CairnNode(Cairn):
         self.options += ["--keep-leases"]
 
     def launch(self, nodes):
-        command = [self.binary, "start", "--store", str(self.store), "--http-addr", "none", "--log-level", "warn"]
+        command = [self.binary, "start", "--store", str(self.store), "--http-addr", self.http, "--log-level", "warn"]
         command += ["--sql-addr", f"127.0.0.1:{self.port}", "--rpc-addr", self.rpc]
         command += ["--join", ",".join(node.rpc for node in nodes)]
         command += ["--cache-size", f"{self.cache_mib}MiB", *self.options]

@@ -439,6 +439,16 @@ impl http::Status for NodeStatus {
                 "Transactions of other nodes that went on when this node took the lease over",
                 opened.db.resumed_sessions(),
             );
+            metrics.gauge(
+                "transactions_with_intents",
+                "Large transactions under this node's leases that are open, or have ended and are being tidied up after",
+                opened.db.intent_holders(),
+            );
+            metrics.gauge(
+                "unmerged_tables",
+                "Table files that wait for a compaction",
+                engine.unmerged_tables,
+            );
             metrics.gauge("memtable_bytes", "Bytes in memtables", engine.memtable_bytes);
             metrics.gauge("table_bytes", "Bytes of live table files", engine.table_bytes);
             metrics.gauge("block_cache_bytes", "Bytes in the block cache", cache.cache_usage() as u64);

@@ -130,7 +130,8 @@ impl IntentHolder {
             }
             Status::Committing(commit_ts) => (*commit_ts <= ts).then_some(Until::Decided),
             Status::Committed(commit_ts) => {
-                let waits = *commit_ts <= ts && *commit_ts > known && self.unresolved.lock().overlaps(start, end);
+                let waits =
+                    *commit_ts <= ts && *commit_ts > known && self.unresolved.lock().overlaps(start, end);
                 waits.then(|| Until::resolved(start, end))
             }
             Status::Finished => None,

@@ -151,7 +151,8 @@ impl Leaseholder {
         key: &[u8],
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        self.wait_for(Obstacle::Commit(holder, Until::resolved(key, &behind(key))), Timestamp::MAX, cancel).await
+        self.wait_for(Obstacle::Commit(holder, Until::resolved(key, &behind(key))), Timestamp::MAX, cancel)
+            .await
     }
 
     /// Locks those of some keys that nobody else has locked, or has changed since they were read, in their order, until there
