@@ -1,5 +1,7 @@
 //! Lines and fields of COPY's formats.
 
+use memchr::{memchr2, memchr3};
+
 use super::Options;
 use crate::{Result, SqlError, SqlState};
 
@@ -45,14 +47,14 @@ impl Fields {
             // A field ends at the delimiter, unless a backslash stands before it.
             let start = at;
             let mut escaped = false;
-            while at < line.len() && line[at] != options.delimiter {
-                if line[at] == b'\\' {
-                    escaped = true;
-                    at += 1;
+            loop {
+                at += memchr2(options.delimiter, b'\\', &line[at..]).unwrap_or(line.len() - at);
+                if line.get(at).is_none_or(|byte| *byte == options.delimiter) {
+                    break;
                 }
-                at += 1;
+                (escaped, at) = (true, line.len().min(at + 2));
             }
-            let raw = &line[start..at.min(line.len())];
+            let raw = &line[start..at];
             let null = raw == options.null;
             if !null {
                 if escaped { unescape(raw, &mut self.bytes) } else { self.bytes.extend_from_slice(raw) }
@@ -186,8 +188,10 @@ impl Lines {
             return Ok(None);
         }
         let mut at = self.seen;
+        let (quote, escape) = if options.csv { (options.quote, options.escape) } else { (b'\\', b'\\') };
         while at < self.buffer.len() {
-            let byte = self.buffer[at];
+            at += memchr3(b'\n', quote, escape, &self.buffer[at..]).unwrap_or(self.buffer.len() - at);
+            let Some(&byte) = self.buffer.get(at) else { break };
             if options.csv {
                 // An escaped quote toggles twice, which comes to the same.
                 if byte == options.quote {
