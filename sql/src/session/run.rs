@@ -250,7 +250,8 @@ impl Session {
         let mut tries = 0;
         loop {
             self.ensure_transaction();
-            let outcome = self.try_query(&mut compiled, prepared, &params, fetch, sink).await;
+            let mut has_begun = false;
+            let outcome = self.try_query(&mut compiled, prepared, &params, fetch, sink, &mut has_begun).await;
             let error = match outcome {
                 Ok(done) => {
                     self.apply_effects().await?;
@@ -294,6 +295,10 @@ impl Session {
                 Box::pin(self.restart_transaction()).await;
             } else {
                 let txn = self.txn.as_deref_mut().expect("the statement ran in it");
+                if !has_begun {
+                    // Else the one before it would be taken back, with what it has read and written.
+                    txn.txn.begin_statement().await?;
+                }
                 if Box::pin(txn.txn.restart_statement()).await.is_err() {
                     return Err(error);
                 }
@@ -304,6 +309,7 @@ impl Session {
         }
     }
 
+    /// One attempt. Its tables are locked before the transaction knows of the statement: then it `has_begun`.
     async fn try_query(
         &mut self,
         compiled: &mut Arc<Compiled>,
@@ -311,6 +317,7 @@ impl Session {
         params: &Arc<[Datum]>,
         fetch: Fetch<'_>,
         sink: &mut dyn ResultSink,
+        has_begun: &mut bool,
     ) -> Result<(Option<String>, PortalState)> {
         if self.txn.as_ref().is_some_and(|txn| txn.defers()) {
             Box::pin(self.outlast_writers()).await?;
@@ -365,6 +372,7 @@ impl Session {
         if fetch.described && executable.plan.returns_rows {
             sink.row_description(&executable.plan.columns, &[]);
         }
+        *has_begun = true;
         let outcome = self.execute_query((&compiled, &*prepared.text), executable, params, fetch, sink).await;
         if outcome.is_ok()
             && !self.routines.is_inside()

@@ -208,6 +208,34 @@ fn a_conflict_that_changes_no_answer_is_nobodys_business() {
     });
 }
 
+/// The snapshot has to move past the TRUNCATE while the table is locked, before the statement has begun to read.
+#[test]
+fn a_statement_that_runs_again_leaves_the_one_before_it_alone() {
+    with_nodes(3, |_, nodes| async move {
+        let mut other = session(&nodes[0], 1);
+        for table in ["written", "seen", "emptied"] {
+            sql(&mut other, &format!("CREATE TABLE {table} (k bigint PRIMARY KEY, v bigint)")).await;
+            sql(&mut other, &format!("INSERT INTO {table} VALUES (1, 0)")).await;
+        }
+        for node in &nodes {
+            // Only SERIALIZABLE has to write what it would have behind the other one.
+            for (level, expected) in [("READ COMMITTED", 11), ("SERIALIZABLE", 12)] {
+                sql(&mut other, "UPDATE seen SET v = 1; UPDATE written SET v = 0").await;
+                let mut one = session(node, 2);
+                sql(&mut one, &format!("BEGIN ISOLATION LEVEL {level}")).await;
+                sql(&mut one, "UPDATE written SET v = 10 + (SELECT v FROM seen)").await;
+                sql(&mut other, "UPDATE seen SET v = 2").await;
+                sql(&mut other, "TRUNCATE emptied").await;
+                assert_eq!(sql(&mut one, "SELECT count(*) FROM emptied").await, [[0]]);
+                sql(&mut one, "COMMIT").await;
+                assert_eq!(sql(&mut other, "SELECT v FROM written").await, [[expected]], "{level}");
+                one.close().await;
+            }
+        }
+        other.close().await;
+    });
+}
+
 #[test]
 fn a_conflict_that_changes_an_answer_is_told_with_all_that_is_known() {
     with_nodes(2, |_, nodes| async move {
