@@ -34,3 +34,14 @@ CREATE TEMP TABLE drafts (again int);
 SELECT * FROM drafts;
 DISCARD TEMP;
 SELECT count(*) FROM pg_class WHERE relpersistence = 't';
+-- A function that takes the row of a temporary table goes with that.
+CREATE TEMP TABLE points (x int, y int);
+INSERT INTO points VALUES (3, 4);
+CREATE FUNCTION far(p points) RETURNS int LANGUAGE sql AS 'SELECT p.x + p.y';
+CREATE OR REPLACE FUNCTION far(p points) RETURNS int LANGUAGE sql AS 'SELECT p.x * p.y';
+SELECT far(p), public.far(p) FROM points p;
+DROP FUNCTION far(points);
+CREATE FUNCTION far(p points) RETURNS int LANGUAGE sql AS 'SELECT p.x';
+SELECT pronamespace::regnamespace::text FROM pg_proc WHERE proname = 'far';
+DISCARD TEMP;
+SELECT count(*) FROM pg_proc WHERE proname = 'far';
