@@ -56,10 +56,23 @@ def at_once(peers, work):
         list(pool.map(work, peers))
 
 
+CLAIMS = []
+
+
 def free_port():
-    with socket.socket() as s:
-        s.bind(("127.0.0.1", 0))
-        return s.getsockname()[1]
+    """Below those that the system hands out, and claimed as the tests do: who has the number for UDP has it for TCP."""
+    for port in range(10_000, 16_000):
+        claim = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            claim.bind(("127.0.0.1", port))
+            with socket.socket() as probe:
+                probe.bind(("127.0.0.1", port))
+        except OSError:
+            claim.close()
+            continue
+        CLAIMS.append(claim)
+        return port
+    sys.exit("no port is free")
 
 
 def quarter_of_memory_mib():

@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -318,7 +318,17 @@ pub async fn connect(
     config.connect(NoTls).await
 }
 
-/// An address that was free a moment ago.
+/// An address that stays free while its node is down: the system hands out no port so low, and it is claimed as the
+/// server's tests do. Who has the number for UDP has it for TCP.
 fn free_address() -> io::Result<SocketAddr> {
-    TcpListener::bind("127.0.0.1:0")?.local_addr()
+    for port in 10_000..16_000 {
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        if let Ok(claim) = UdpSocket::bind(address)
+            && TcpListener::bind(address).is_ok()
+        {
+            std::mem::forget(claim);
+            return Ok(address);
+        }
+    }
+    Err(io::ErrorKind::AddrInUse.into())
 }

@@ -1,6 +1,5 @@
 //! The real binary as a child process.
 
-use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -15,11 +14,6 @@ pub fn cairn(args: &[&str]) -> Command {
     // Tests run side by side.
     command.env("CAIRN_RPC_ADDR", "127.0.0.1:0");
     command
-}
-
-/// A port that was free a moment ago.
-pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// Standard output and error of a command that must end within ten seconds.

@@ -15,11 +15,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
-use cairn::{free_port, run};
+use cairn::run;
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions, WriteBatch};
 use cairn_kv::local_keys;
 use cairn_kv::version::HEADER_LEN;
 use cairn_server::store_directory::StoreDirectory;
+use process::free_port;
 
 /// The binary.
 fn cairn() -> &'static str {

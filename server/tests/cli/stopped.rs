@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
-use super::cairn::{cairn, free_port, run, wait};
-use super::process::Node;
+use super::cairn::{cairn, run, wait};
+use super::process::{Node, free_port};
 
 /// A stopped store that is being served.
 struct Opened {

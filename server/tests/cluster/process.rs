@@ -1,5 +1,8 @@
 //! A cluster of nodes in child processes.
 
+#[path = "../node/port.rs"]
+mod port;
+
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -7,6 +10,8 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use tokio_postgres::{Client, NoTls};
+
+pub use self::port::free_port;
 
 /// A node in a child process; killed when dropped.
 pub struct Node {
@@ -35,11 +40,6 @@ pub fn cairn(args: &[&str]) -> Command {
     }
     command.args(args).env_remove("RUST_BACKTRACE").stdin(Stdio::null());
     command
-}
-
-/// A port that was free a moment ago.
-pub fn free_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// What a command that ends prints, and whether it is content.

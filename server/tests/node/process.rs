@@ -1,10 +1,14 @@
 //! A node in a child process. The test that uses this has the path of the binary: `cairn()`.
 
+#[path = "port.rs"]
+mod port;
+
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+
+pub use self::port::free_port;
 
 /// A node in a child process; killed when dropped.
 pub struct Node {
@@ -86,11 +90,6 @@ impl Drop for Node {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// A port that was free a moment ago.
-pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// Runs a program that must succeed; returns its standard output.
