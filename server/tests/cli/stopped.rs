@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
@@ -101,7 +101,8 @@ fn written_by(process: u32, path: &Path) -> Vec<PathBuf> {
 }
 
 /// Inserts numbers from `first` on until the node is gone; returns those that were acknowledged.
-fn insert(port: u16, first: u32, is_enough: &AtomicBool) -> Vec<u32> {
+/// `busy` counts the clients that have made a hundred.
+fn insert(port: u16, first: u32, busy: &AtomicUsize) -> Vec<u32> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let config = format!("host=127.0.0.1 port={port} user=postgres");
@@ -114,8 +115,8 @@ fn insert(port: u16, first: u32, is_enough: &AtomicBool) -> Vec<u32> {
                 break;
             }
             acknowledged.push(n);
-            if acknowledged.len() >= 100 {
-                is_enough.store(true, Ordering::SeqCst);
+            if acknowledged.len() == 100 {
+                busy.fetch_add(1, Ordering::SeqCst);
             }
         }
         acknowledged
@@ -173,17 +174,19 @@ fn who_wrote_this_row_as_the_readme_asks() {
     let flags = changes.clone().flat_map(|sql| ["-c", sql]).collect::<Vec<_>>();
     let made = psql(node.port, &flags, "CREATE TABLE load (n int PRIMARY KEY, padding text)");
     assert!(made.contains("COMMIT") && !made.contains("ERROR"), "{made}");
-    let is_enough = AtomicBool::new(false);
+    let busy = AtomicUsize::new(0);
     let port = node.port;
     let acknowledged: Vec<u32> = thread::scope(|scope| {
         let clients = [1_000_000, 2_000_000, 3_000_000];
         let clients = clients.map(|first| {
             scope.spawn({
-                let is_enough = &is_enough;
-                move || insert(port, first, is_enough)
+                let busy = &busy;
+                move || insert(port, first, busy)
             })
         });
-        while !is_enough.load(Ordering::SeqCst) {
+        // All of them: one that is still being let in would have its connection reset.
+        while busy.load(Ordering::SeqCst) < clients.len() {
+            assert!(!clients.iter().any(|client| client.is_finished()), "a client has ended");
             thread::sleep(Duration::from_millis(5));
         }
         node.kill();
