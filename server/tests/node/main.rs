@@ -6,7 +6,7 @@ mod process;
 mod user_types;
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt, TryStreamExt, pin_mut};
@@ -329,7 +329,13 @@ async fn a_lock_wait_is_canceled_and_times_out() {
     holder.batch_execute("BEGIN; UPDATE t SET b = 2 WHERE a = 1").await.unwrap();
     let token = waiter.cancel_token();
     let cancel = async {
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        // A request that comes before the statement is forgotten.
+        let (looking, waits) = (connect(&node).await, "SELECT count(*) FROM pg_locks WHERE NOT granted");
+        let begun = Instant::now();
+        while looking.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0 {
+            assert!(begun.elapsed() < Duration::from_secs(20), "nobody waits");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
         token.cancel_query(NoTls).await.unwrap();
     };
     let (error, ()) = tokio::join!(waiter.batch_execute("UPDATE t SET b = 3 WHERE a = 1"), cancel);
@@ -344,6 +350,7 @@ async fn a_lock_wait_is_canceled_and_times_out() {
         ("57014", "canceling statement due to statement timeout")
     );
     holder.batch_execute("COMMIT").await.unwrap();
+    waiter.batch_execute("RESET statement_timeout").await.unwrap();
     waiter.batch_execute("UPDATE t SET b = 3 WHERE a = 1").await.unwrap();
     node.stop();
 }

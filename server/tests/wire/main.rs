@@ -192,11 +192,13 @@ fn a_cancel_request_needs_the_key() {
         client.until_ready();
         assert_eq!(client.key.len(), 4 + key_bytes);
         let cancel = |key: &[u8]| {
-            Client::dial(server.address).send(&packet(&[&80_877_102u32.to_be_bytes(), key].concat()));
+            let mut asking = Client::dial(server.address);
+            asking.send(&packet(&[&80_877_102u32.to_be_bytes(), key].concat()));
+            // It is closed when the request has been heeded.
+            assert_eq!(asking.read(), None);
         };
         // Too early: forgotten when the statement begins.
         cancel(&client.key);
-        std::thread::sleep(Duration::from_millis(50));
         client.send(&message('Q', b"wait\0"));
         server.wait_until("the statement runs", |stage| stage.waiting.load(Ordering::SeqCst) == 1);
         let mut wrong = client.key.clone();
