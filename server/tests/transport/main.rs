@@ -29,10 +29,24 @@ async fn until_received(
     frame: Bytes,
     sleep: &dyn Fn(u64) -> Pause,
 ) -> (NodeId, Bytes) {
+    received_behind(&[], from, to, channel, frame, sleep).await
+}
+
+/// The same where copies may still come of `earlier` frames of that channel.
+async fn received_behind(
+    earlier: &[Bytes],
+    from: &dyn Transport,
+    to: (NodeId, &dyn Transport),
+    channel: Channel,
+    frame: Bytes,
+    sleep: &dyn Fn(u64) -> Pause,
+) -> (NodeId, Bytes) {
     for _ in 0..500 {
         from.send(to.0, channel, frame.clone());
-        if let Either::Left((received, _)) = select(to.1.receive(channel), sleep(20)).await {
-            return received;
+        while let Either::Left((received, _)) = select(to.1.receive(channel), sleep(20)).await {
+            if !earlier.contains(&received.1) {
+                return received;
+            }
         }
     }
     panic!("nothing arrives");
@@ -40,21 +54,26 @@ async fn until_received(
 
 async fn contract(one: Arc<dyn Transport>, two: Arc<dyn Transport>, sleep: &dyn Fn(u64) -> Pause) {
     // Each channel by itself, with the sender's number, both ways.
-    for (number, channel) in Channel::ALL.into_iter().enumerate() {
-        let frame = Bytes::from(vec![number as u8; 10]);
+    let small = |channel: Channel| Bytes::from(vec![channel as u8; 10]);
+    for channel in Channel::ALL {
+        let frame = small(channel);
         let there = until_received(&*one, (2, &*two), channel, frame.clone(), sleep).await;
         assert_eq!(there, (1, frame.clone()));
         let back = until_received(&*two, (1, &*one), channel, frame.clone(), sleep).await;
         assert_eq!(back, (2, frame));
     }
     // Large frames, and empty ones.
+    let mut earlier = vec![small(Channel::Raft)];
     for size in [5 << 20, 0] {
         let frame = Bytes::from(vec![9; size]);
-        let (_, received) = until_received(&*one, (2, &*two), Channel::Raft, frame.clone(), sleep).await;
-        assert!(received == frame);
+        let there = received_behind(&earlier, &*one, (2, &*two), Channel::Raft, frame.clone(), sleep).await;
+        assert!(there.1 == frame);
+        earlier.push(frame);
         // What else was sent of it does not come on another channel.
         while let Either::Left(_) = select(two.receive(Channel::Raft), sleep(300)).await {}
-        assert!(matches!(select(two.receive(Channel::Request), sleep(50)).await, Either::Right(_)));
+        while let Either::Left(((_, copy), _)) = select(two.receive(Channel::Request), sleep(50)).await {
+            assert!(copy == small(Channel::Request));
+        }
     }
     // To a node that does not exist: nothing happens.
     one.send(77, Channel::Raft, Bytes::from_static(b"lost"));
