@@ -379,17 +379,28 @@ async fn five_nodes_share_the_crews_and_each_serves_all_rows() {
         }
     };
     seated(|seats| "12345".chars().all(|node| seats.concat().contains(node))).await;
-    let mut lacking = 0;
+    let mut clients = Vec::new();
     for node in &cluster.nodes {
         let client = node.connect().await;
         assert_eq!(number(&client, "SELECT count(*) FROM accounts").await, 30);
         let past = "SELECT sum(balance) FROM accounts AS OF SYSTEM TIME '-10ms'";
         assert_eq!(number(&client, past).await, 3_000);
         assert_eq!(holders(&client).await, [1, 2, 3]);
-        lacking +=
-            usize::from(number(&client, "SELECT count(DISTINCT crew) FROM cairn_internal.ranges").await < 3);
+        clients.push(client);
     }
-    assert!(lacking >= 3, "only {lacking} nodes lack a crew");
+    // A node learns after the others that it has lost its seat.
+    let (crews, begun) = ("SELECT count(DISTINCT crew) FROM cairn_internal.ranges", Instant::now());
+    loop {
+        let mut lacking = 0;
+        for client in &clients {
+            lacking += usize::from(number(client, crews).await < 3);
+        }
+        if lacking >= 3 {
+            break;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(20), "only {lacking} nodes lack a crew");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 
     cluster.nodes[1].kill();
     tellers.go_on().await;

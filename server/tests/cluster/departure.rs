@@ -66,8 +66,7 @@ fn is_settled(rows: &[Row], replicas: usize) -> bool {
 async fn a_dead_voter_is_replaced_and_comes_back_as_a_spare() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(root.path(), 4);
-    cluster.until(|rows| is_settled(rows, 4));
-    let rows = cluster.status();
+    let rows = cluster.until(|rows| is_settled(rows, 4));
     let (voters, spare) = (with(&rows, "voter"), with(&rows, "learner"));
     let leader = cluster.leader();
     let load = Load::begin(&cluster.nodes[leader]).await;
@@ -93,8 +92,7 @@ async fn a_dead_voter_is_replaced_and_comes_back_as_a_spare() {
 async fn nodes_are_decommissioned_under_load() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(root.path(), 5);
-    cluster.until(|rows| is_settled(rows, 5));
-    let rows = cluster.status();
+    let rows = cluster.until(|rows| is_settled(rows, 5));
     let leader = rows.iter().find(|row| row.lease == "yes").expect("it is settled").node.clone();
     let (voters, spares) = (with(&rows, "voter"), with(&rows, "learner"));
     let stays = at(&cluster, &spares[0]);

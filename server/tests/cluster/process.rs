@@ -258,13 +258,13 @@ impl Cluster {
         table.lines().skip(1).map(Row::parse).collect()
     }
 
-    /// Waits until the status is as wanted.
-    pub fn until(&self, wanted: impl Fn(&[Row]) -> bool) {
+    /// Waits until the status is as wanted, and returns that one.
+    pub fn until(&self, wanted: impl Fn(&[Row]) -> bool) -> Vec<Row> {
         let start = Instant::now();
         loop {
             let rows = self.status();
             if wanted(&rows) {
-                return;
+                return rows;
             }
             assert!(start.elapsed() < Duration::from_secs(20), "{rows:#?}");
             std::thread::sleep(Duration::from_millis(50));
@@ -273,8 +273,7 @@ impl Cluster {
 
     /// Which of `nodes` has the lease.
     pub fn leader(&self) -> usize {
-        self.until(|rows| rows.iter().filter(|row| row.lease == "yes").count() == 1);
-        let rows = self.status();
+        let rows = self.until(|rows| rows.iter().filter(|row| row.lease == "yes").count() == 1);
         let row = rows.iter().find(|row| row.lease == "yes").expect("waited for");
         self.nodes.iter().position(|node| node.rpc_address() == row.address).expect("one of them")
     }
