@@ -932,6 +932,46 @@ fn who_needs_one_key_of_a_large_transaction_waits_for_no_others_to_be_resolved()
     });
 }
 
+#[test]
+fn of_two_large_transactions_on_one_key_no_more_is_resolved_for_it_than_of_one() {
+    let world = World::new(15);
+    let db = world.open(DbConfig::default());
+    let (executor, engine) = (Arc::clone(&world.executor), Arc::clone(&world.engine));
+    world.executor.run(async move {
+        use cairn_kv::seam::Runtime;
+        let runtime = support::Tasks(executor);
+        let key = |number: u32| format!("table{number:04}");
+        let [old, new] = ["o", "n"].map(|letter| letter.repeat(2 << 10));
+        // Beside it nothing is hurried.
+        let mut reader = begin(&db);
+        assert_eq!(get(&mut reader, "a").await, None);
+        let mut first = begin(&db);
+        first.insert_new((0..8000).map(|at| (key(at).into(), bytes(&old))).collect()).await.expect("insert");
+        let first_ts = first.commit().await.expect("commit");
+        let mut second = begin(&db);
+        assert!(get(&mut second, &key(7000)).await == Some(old.clone()));
+        let rows = (7000..8000).map(|at| (key(at).into(), Some(bytes(&new))));
+        second.change_seen(rows.collect()).await.expect("change");
+        let second_ts = second.commit().await.expect("commit");
+        set(&db, &[(&key(7900), "third")]).await;
+        for at in [6000, 7100] {
+            assert!(
+                mvcc::newest(&*engine, key(at).as_bytes()).expect("reads").0.is_zero(),
+                "{at} is resolved"
+            );
+        }
+        while db.intent_holders() > 0 {
+            runtime.sleep(Duration::from_millis(1)).await;
+        }
+        let (mut value, now) = (Vec::new(), db.now().await.expect("now"));
+        for (ts, expected) in [(first_ts, &*old), (second_ts, &*new), (now, "third")] {
+            assert!(mvcc::get(&*engine, key(7900).as_bytes(), ts, &mut value).expect("reads").exists);
+            assert!(value == expected.as_bytes(), "at {ts}");
+        }
+        reader.rollback().await;
+    });
+}
+
 /// Where all was deleted, too, which scans remember and go over.
 #[test]
 fn what_has_committed_is_all_there_while_it_is_resolved() {

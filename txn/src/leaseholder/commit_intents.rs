@@ -2,7 +2,7 @@
 //!
 //! Its commit settles a timestamp, refreshes what was read, and then is one small command: the record,
 //! committed, with the marker by which a resend is recognized. Then the client has its answer, and
-//! reads take its intents for versions ([`super::intent_holder`]); the intents are resolved span by span, those
+//! reads take its intents for versions ([`super::intent_holder`]); the intents are resolved span by span, in each those
 //! of transactions that have committed before first, and the record is removed. From the record's proposal on the work
 //! is a task of its own, so that a client that goes away cannot stop it half way; so is an abort.
 //!
@@ -232,13 +232,6 @@ pub(super) async fn end(
     if !commit_ts.is_zero() {
         // Who has waited for one of its keys waits for that one to be resolved from now on.
         leaseholder.locks.release_adopted(holder.who.owner);
-    }
-    while let Some(earlier) = leaseholder.holders.earlier(holder, commit_ts) {
-        earlier.makes_way(holder).await;
-        if earlier.is_lost() {
-            // The store takes no more commands.
-            return holder.lose();
-        }
     }
     let resolved = if holder.has_record() {
         let identity = &holder.identity;

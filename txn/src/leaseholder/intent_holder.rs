@@ -16,7 +16,7 @@
 //! makes that right:
 //!
 //! - an intent's key has no newer version: whoever would write it has it resolved first ([`super::unresolved`]). Only blocks of intents go on top of
-//!   what is committed ([`super::write_blocks`]), and are resolved after it. So of what a read finds, intents of the transaction that
+//!   what is committed ([`super::write_blocks`]), and each key of them is resolved after it. So of what a read finds, intents of the transaction that
 //!   has committed last come first, and versions last;
 //! - intents turn into versions in one step for each key. A read looks for them before it looks at versions, and so misses none;
 //! - who has to find *everything* where versions stand (thresholds of garbage collection, closed timestamps, a refresh across the
@@ -24,7 +24,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
@@ -64,8 +64,6 @@ pub enum Until {
     Decided,
     /// That its intents in a span are resolved; an empty end is no bound.
     Resolved(Box<(Bytes, Bytes)>),
-    /// That nothing of it is left.
-    Finished,
 }
 
 impl Until {
@@ -98,8 +96,6 @@ pub struct IntentHolder {
     pub(super) unresolved: Mutex<Unresolved>,
     /// Somebody has begun to wait for some of them.
     pub(super) is_wanted: Notify,
-    /// Those that are resolved after it, as they have written the same keys.
-    later: Mutex<Vec<Weak<IntentHolder>>>,
     changed: Notify,
 }
 
@@ -377,23 +373,7 @@ impl IntentHolder {
 
     /// Whether somebody waits until some of its intents are resolved.
     pub fn is_awaited(&self) -> bool {
-        let is_wanted = self.unresolved.lock().is_wanted();
-        is_wanted || self.later.lock().iter().filter_map(Weak::upgrade).any(|later| later.is_awaited())
-    }
-
-    /// Waits until its intents are resolved, for the sake of those of `later`: there is no hurry unless somebody waits for
-    /// these. Of one that has not committed it waits for the decision only, behind which it may be the later one.
-    pub async fn makes_way(&self, later: &Arc<IntentHolder>) {
-        let status = *self.status.lock();
-        match (status, later.committed()) {
-            (Status::Committed(at), Some(ts)) if at < ts => {
-                self.later.lock().push(Arc::downgrade(later));
-                self.comes(Until::Finished, Timestamp::ZERO).await;
-            }
-            // Once it is raised it may wait for the later one.
-            (Status::Committing(at), Some(ts)) if at < ts => self.comes(Until::Decided, at).await,
-            _ => {}
-        }
+        self.unresolved.lock().is_wanted()
     }
 
     /// Completes when it has come so far, or is lost.
@@ -410,7 +390,8 @@ impl IntentHolder {
         self.comes(until, at).await;
     }
 
-    async fn comes(&self, until: Until, at: Timestamp) {
+    /// The same without hurrying it.
+    pub(super) async fn comes(&self, until: Until, at: Timestamp) {
         loop {
             let changed = self.changed.notified();
             let is_there = match *self.status.lock() {
@@ -420,7 +401,6 @@ impl IntentHolder {
                 Status::Committed(_) => match &until {
                     Until::Decided => true,
                     Until::Resolved(span) => !self.unresolved.lock().overlaps(&span.0, &span.1),
-                    Until::Finished => false,
                 },
             };
             if is_there || self.is_lost() {
@@ -476,7 +456,6 @@ impl IntentHolders {
             lost: AtomicBool::new(false),
             unresolved: Mutex::default(),
             is_wanted: Notify::new(),
-            later: Mutex::default(),
             changed: Notify::new(),
         });
         self.holders.write().push(Arc::clone(&holder));
@@ -593,16 +572,26 @@ impl IntentHolders {
         committed.into_iter().map(|(_, holder)| holder).collect()
     }
 
-    /// One that has committed before `ts`, or of which that is not known here yet, and may have intents on keys of `holder`: it is resolved
-    /// before. Those of the same timestamp, which two leaseholders can have chosen, share no key.
-    pub fn earlier(&self, holder: &Arc<IntentHolder>, ts: Timestamp) -> Option<Arc<IntentHolder>> {
-        let (low, high) = holder.written_bounds()?;
-        let is_earlier = |other: &&Arc<IntentHolder>| {
-            let status = *other.status.lock();
-            matches!(status, Status::Committing(at) | Status::Committed(at) if at < ts)
-                && other.may_overlap(&low, &behind(&high))
-        };
-        self.holders.read().iter().find(is_earlier).map(Arc::clone)
+    /// One that has committed before `ts`, or of which that is not known here yet, and may have intents in `[start, end)`: these are resolved
+    /// before those of `ts`. With it how far it has to come, and where it is about to commit. Those of the same timestamp, which two leaseholders can have chosen,
+    /// share no key.
+    pub fn earlier(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        ts: Timestamp,
+    ) -> Option<(Arc<IntentHolder>, Until, Timestamp)> {
+        let holders = self.holders.read();
+        holders.iter().filter(|other| other.may_overlap(start, end)).find_map(|other| {
+            match *other.status.lock() {
+                // Once it is raised it may be the later one.
+                Status::Committing(at) if at < ts => Some((Arc::clone(other), Until::Decided, at)),
+                Status::Committed(at) if at < ts && other.unresolved.lock().overlaps(start, end) => {
+                    Some((Arc::clone(other), Until::resolved(start, end), Timestamp::ZERO))
+                }
+                _ => None,
+            }
+        })
     }
 
     /// Whether all others that may have intents in `[start, end)` have committed at or below `known`.

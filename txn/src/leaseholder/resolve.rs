@@ -64,6 +64,11 @@ impl Leaseholder {
         loop {
             let pace = self.pace(holder, commit_ts);
             let Some(((start, end), is_last)) = unresolved.lock().next(pace.pieces) else { break };
+            if let Some(holder) = holder
+                && self.waits_for_earlier(holder, &start, &end, commit_ts).await?
+            {
+                continue;
+            }
             // Keys of other crews may lie between.
             let parts = self.own_parts(&start, &end).into_iter();
             let parts = parts.map(|(start, end)| ResolveSpan {
@@ -106,6 +111,30 @@ impl Leaseholder {
             self.propose_until_done(effects).await?;
         }
         Ok(())
+    }
+
+    /// Waits for a transaction whose intents in a span are to be resolved before those of `holder`, or until somebody may want another
+    /// span. False: there is none.
+    async fn waits_for_earlier(
+        &self,
+        holder: &IntentHolder,
+        start: &[u8],
+        end: &[u8],
+        commit_ts: Timestamp,
+    ) -> Result<bool, TxnError> {
+        let Some((earlier, until, at)) = self.holders.earlier(start, end, commit_ts) else {
+            return Ok(false);
+        };
+        if holder.is_awaited() {
+            earlier.has_come_or_left(until, at).await;
+        } else {
+            tokio::select! {
+                biased;
+                () = holder.is_wanted.notified() => {}
+                () = earlier.comes(until, at) => {}
+            }
+        }
+        if earlier.is_lost() { Err(self.outcome_unknown()) } else { Ok(true) }
     }
 
     fn pace(&self, holder: Option<&IntentHolder>, commit_ts: Timestamp) -> Pace {
