@@ -700,8 +700,14 @@ impl RemoteSession {
         expected: Option<Watch>,
         cancel: &CancelToken,
     ) -> Result<Reply, TxnError> {
+        let has_objects = objects.is_some();
         let taken = self.take_step(body, objects, expected, cancel).await;
-        self.is_lost |= matches!(taken, Err(Failed::NoSession));
+        self.is_lost |= match &taken {
+            Err(Failed::NoSession) => true,
+            // The transaction counts on these locks, and would ask a crew that is no more for them again and again.
+            Err(Failed::Elsewhere) => has_objects && self.link.has_ended(),
+            _ => false,
+        };
         Ok(taken?)
     }
 

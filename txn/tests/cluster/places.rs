@@ -251,6 +251,31 @@ fn a_gateway_that_never_hears_of_a_crew_which_comes_and_goes_reads_nothing_stale
 }
 
 #[test]
+fn no_statement_runs_again_and_again_for_locks_that_it_has_put_off_at_a_crew_which_has_ended() {
+    const GATEWAY: usize = 3;
+    let cluster = five(0);
+    cluster.run(async {
+        let first = cluster.up().await;
+        let db = cluster.db(GATEWAY).expect("it runs");
+        cluster.split_apart(&bytes("m"), first).await;
+        cluster.sleep_ms(1_500).await;
+        get_all(Arc::clone(&db), Isolation::Serializable, &["a", "t"]).await.expect("read");
+        let mut txn = db.begin(TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() });
+        txn.lock_later([(bytes("table"), LockStrength::RowExclusive)], db.ask_watch().await.expect("told"));
+        cluster.isolate(GATEWAY);
+        let ends = async {
+            at(&cluster, first, |db| async move { db.merge(&bytes("m")).await }).await.expect("merged");
+            cluster.network.heal();
+        };
+        let (locked, ()) = futures_util::join!(txn.get_for_update(b"t"), ends);
+        assert!(is_retried(&locked), "{locked:?}");
+        let mut is_in_vain = async || txn.restart_statement().await.is_ok() && txn.lock_now(false).await.is_err();
+        // The locks may not have been asked for yet.
+        assert!(!(is_in_vain().await && is_in_vain().await));
+    });
+}
+
+#[test]
 fn a_leaseholder_that_has_missed_its_own_end_draws_no_stale_snapshot() {
     let cluster = Cluster::new(0, DbConfig::default());
     cluster.run(async {
