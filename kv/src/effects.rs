@@ -660,9 +660,14 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// A range is about to end before `at`: blocks that go beyond it become two, one for each side.
-    pub fn split_blocks(&mut self, at: &[u8]) -> Result<()> {
-        let Some(from) = at.get(..block::COMMON) else { return Ok(()) };
+    /// A range is about to end before `at`: blocks that go beyond it become two, one for each side. None of these begins before `from`;
+    /// all intents in between are read.
+    pub fn split_blocks(&mut self, from: &[u8], at: &[u8]) -> Result<()> {
+        let Some(common) = at.get(..block::COMMON) else { return Ok(()) };
+        let from = from.max(common);
+        if from >= at {
+            return Ok(());
+        }
         self.earlier = self.batch.ops.len();
         self.learn();
         let is_block = |stored: &[u8]| matches!(mvcc::parse_lock_key(stored), Ok((_, Strength::Block, _)));

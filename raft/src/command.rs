@@ -102,6 +102,9 @@ pub struct Split {
     /// The lease that the new one begins under: whoever splits it off goes on there. Earlier builds did not say one.
     #[prost(message, optional, tag = "3")]
     pub lease: Option<LeaseGrant>,
+    /// No block of intents that goes beyond the left part begins before this key; empty: any may.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub blocks_from: Bytes,
 }
 
 /// What two ranges become.

@@ -46,7 +46,7 @@ use crate::open::Together;
 use crate::quorum::{Gathered, Ranking};
 use crate::record::{BLOCK, Marker, RecordWriter};
 use crate::replica::{ApplyStats, Ended, Made, Merging, Received, Regrouping, Replica};
-use crate::store::{Applied, Inner, Lease, ProposeError, ReplicaProgress};
+use crate::store::{Applied, BlocksFrom, Inner, Lease, ProposeError, ReplicaProgress};
 use crate::together::Crew;
 use crate::waiter::{Certainty, Reply, Signal, Waiter, Waiting};
 
@@ -71,7 +71,14 @@ pub(crate) enum Work {
     /// Change the range's replicas.
     Change { range: RangeId, change: Change, reply: Reply },
     /// Split the range before a key; `apart`: the right part gets a lease of its own, and this one, the captain's, ends.
-    Split { range: RangeId, at: Bytes, boundary: Boundary, apart: Option<Lease>, reply: Reply },
+    Split {
+        range: RangeId,
+        at: Bytes,
+        boundary: Boundary,
+        apart: Option<Lease>,
+        blocks: Option<BlocksFrom>,
+        reply: Reply,
+    },
     /// Have the left range take in the right one, as somebody asks for or not.
     Merge { left: RangeId, right: RangeId, is_asked: bool, reply: Reply },
     /// Have the range begin where it does for another reason.
@@ -617,8 +624,8 @@ impl Core {
                         reply.send(Err(ProposeError::Unavailable(reason)));
                     }
                 }
-                Work::Split { range, at, boundary, apart, reply } => {
-                    self.split(inner, (range, at, boundary, apart), reply, now);
+                Work::Split { range, at, boundary, apart, blocks, reply } => {
+                    self.split(inner, (range, at, boundary, apart), blocks, reply, now);
                 }
                 Work::Merge { left, right, is_asked, reply } => {
                     self.merge(inner, (left, right, is_asked), reply, now);

@@ -55,7 +55,7 @@ pub use lease_changes::LeaseChanges;
 pub use metrics::StoreMetrics;
 pub use snapshot::SnapshotConfig;
 pub use store::{
-    Applied, Faults, Founding, Lease, ProposeError, RangeId, Ranges, ReplicaProgress, Store, StoreConfig,
-    StoreError, StoreStats,
+    Applied, BlocksFrom, Faults, Founding, Lease, ProposeError, RangeId, Ranges, ReplicaProgress, Store,
+    StoreConfig, StoreError, StoreStats,
 };
 pub use waiter::Certainty;

@@ -90,6 +90,15 @@ impl Default for StoreConfig {
     }
 }
 
+/// What a leaseholder knows of the blocks of intents ([`cairn_kv::mvcc::block`]) that a split has to cut.
+#[derive(Clone, Debug)]
+pub struct BlocksFrom {
+    /// None begins before this key, nor will until the split is through.
+    pub key: Bytes,
+    /// The crew's lease under which that is so.
+    pub lease: Lease,
+}
+
 /// Whose store a new one is.
 #[derive(Clone, Debug)]
 pub struct Founding {
@@ -517,7 +526,18 @@ impl Store {
 
     /// Splits the range that has the key `at` before it, for a reason. Where one begins there it stays as it is.
     pub async fn split_for(&self, at: &Bytes, boundary: Boundary) -> Result<(), ProposeError> {
-        self.split_as(at, boundary, None).await
+        self.split_as(at, boundary, None, None).await
+    }
+
+    /// The same for who knows where blocks of intents lie. Else each replica looks through those of the range for them, which
+    /// may be a GiB, while the log waits.
+    pub async fn split_among(
+        &self,
+        at: &Bytes,
+        boundary: Boundary,
+        blocks: BlocksFrom,
+    ) -> Result<(), ProposeError> {
+        self.split_as(at, boundary, None, Some(blocks)).await
     }
 
     /// Has the range that begins with the key `at` do so for this reason from now on; false: none begins there. For its leader.
@@ -551,7 +571,7 @@ impl Store {
             let reason = "a range can be led apart only where there are other nodes";
             return Err(ProposeError::Unavailable(reason.into()));
         }
-        self.split_as(at, boundary, Some(lease)).await
+        self.split_as(at, boundary, Some(lease), None).await
     }
 
     /// Has ranges that go by `lease` join the crew of a captain that begins before them, and has its replicas on the same nodes. For who
@@ -574,6 +594,7 @@ impl Store {
         at: &Bytes,
         boundary: Boundary,
         apart: Option<Lease>,
+        blocks: Option<BlocksFrom>,
     ) -> Result<(), ProposeError> {
         loop {
             let Some(found) = self.ranges().find(at).cloned() else {
@@ -590,7 +611,7 @@ impl Store {
                     let regrouping = Regrouping { ranges: vec![range], lease, captain: range, boundary };
                     Work::Regroup { regrouping: Box::new(regrouping), reply }
                 }
-                None => Work::Split { range, at: at.clone(), boundary, apart, reply },
+                None => Work::Split { range, at: at.clone(), boundary, apart, blocks: blocks.clone(), reply },
             };
             match self.inner.submit(work).await {
                 // Now it is there, or another split was faster.

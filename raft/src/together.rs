@@ -129,7 +129,7 @@ impl Core {
     }
 
     /// The range whose lease stands for `range`, which is here.
-    fn captain_of(&self, range: RangeId) -> Option<RangeId> {
+    pub(crate) fn captain_of(&self, range: RangeId) -> Option<RangeId> {
         self.replicas.get(&range).map(Replica::captain)
     }
 

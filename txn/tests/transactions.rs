@@ -934,6 +934,10 @@ fn who_needs_one_key_of_a_large_transaction_waits_for_no_others_to_be_resolved()
 
 #[test]
 fn of_two_large_transactions_on_one_key_no_more_is_resolved_for_it_than_of_one() {
+    if support::IS_REMOTE {
+        // Only the leaseholder's own gateway lays blocks.
+        return;
+    }
     let world = World::new(15);
     let db = world.open(DbConfig::default());
     let (executor, engine) = (Arc::clone(&world.executor), Arc::clone(&world.engine));
@@ -1104,6 +1108,42 @@ fn a_range_of_which_a_part_was_cleared_says_that_the_past_is_gone() {
         assert!(gone(b"m").is_zero() && !gone(b"").is_zero());
         db.clear_spans(&[(bytes("m"), bytes("n"))]).await.expect("clears");
         assert_eq!(gone(b"m"), gone(b""));
+    });
+}
+
+/// One of them begins far before the key, and others lie in between.
+#[test]
+fn a_split_cuts_the_blocks_of_all_transactions() {
+    if support::IS_REMOTE {
+        // Only the leaseholder's own gateway lays blocks.
+        return;
+    }
+    let world = World::new(15);
+    let db = world.open(DbConfig { resolve_lag_micros: 1_000_000, ..DbConfig::default() });
+    let engine = Arc::clone(&world.engine);
+    world.executor.run(async move {
+        let key = |number: u32| Bytes::from(format!("table{number:04}"));
+        let mut dense = begin(&db);
+        dense.insert_new((0..5000).map(|at| (key(at), bytes("dense"))).collect()).await.expect("insert");
+        dense.commit().await.expect("commit");
+        let mut sparse = begin(&db);
+        assert_eq!(get(&mut sparse, "table0000").await.as_deref(), Some("dense"));
+        sparse.change_seen((1..50).map(|at| (key(100 * at), None)).collect()).await.expect("change");
+        let at = key(4321);
+        let over = || {
+            let (mut found, mut blocks) = (0, engine.iter(Cf::Lock, b"table", &at).expect("an iterator"));
+            blocks.seek_to_first();
+            while let Some((stored, value)) = blocks.entry() {
+                let last = mvcc::block::last_key(stored, &Bytes::copy_from_slice(value)).expect("a block");
+                found += usize::from(last >= at);
+                blocks.next();
+            }
+            found
+        };
+        assert_eq!(over(), 2);
+        db.split(&at).await.expect("it is alone");
+        assert_eq!(over(), 0);
+        sparse.rollback().await;
     });
 }
 

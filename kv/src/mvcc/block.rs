@@ -8,7 +8,8 @@
 //! - The keys of a block ascend and begin with the same [`COMMON`] bytes, so whoever looks for those over a key begins there.
 //! - Blocks of one transaction do not overlap. A key in a block may have an intent of its own beside, with other sequence
 //!   numbers: both are resolved by the same command.
-//! - A block lies in one range. What splits the range splits the block ([`crate::effects::Applier::split_blocks`]).
+//! - A block lies in one range. What splits the range splits the block ([`crate::effects::Applier::split_blocks`]), and is told by the
+//!   leaseholder where that begins.
 
 use std::ops::Range;
 

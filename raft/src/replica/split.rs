@@ -53,7 +53,7 @@ use crate::entries::{FIRST_TERM, RangeLog};
 use crate::fortify::Fortification;
 use crate::liveness::{Now, Terms};
 use crate::membership::is_joint;
-use crate::store::{Faults, Inner, Lease, ProposeError};
+use crate::store::{BlocksFrom, Faults, Inner, Lease, ProposeError};
 use crate::together::is_supported;
 use crate::waiter::Reply;
 
@@ -107,7 +107,7 @@ impl Replica {
     /// its keys were read up to then.
     fn propose_split(
         &mut self,
-        (at, boundary): (Bytes, Boundary),
+        (at, boundary, blocks_from): (Bytes, Boundary, Bytes),
         range: RangeId,
         served: Option<Timestamp>,
         reply: Reply,
@@ -130,7 +130,8 @@ impl Replica {
         }
         let start = served.map_or(self.state.lease_start, |served| served.0);
         let lease = LeaseGrant { sequence: 1, holder: self.id, start };
-        let split = Split { left: RangeDescriptor { end: at, ..before }, right, lease: Some(lease) };
+        let split =
+            Split { left: RangeDescriptor { end: at, ..before }, right, lease: Some(lease), blocks_from };
         self.propose_bounds(|sequence, index| encode_split(sequence, index, &split), reply);
     }
 
@@ -173,7 +174,7 @@ impl Replica {
         term: u64,
         applier: &mut Applier<'_>,
     ) -> Result<Outcome> {
-        let Split { left, right, lease } = split;
+        let Split { left, right, lease, blocks_from } = split;
         if left.generation != self.descriptor.generation + 1 {
             return Ok(Outcome::Rejected);
         }
@@ -182,7 +183,7 @@ impl Replica {
             return Ok(Outcome::Nothing);
         }
         // What resolves the intents of either side finds them there.
-        applier.split_blocks(&right.start)?;
+        applier.split_blocks((&left.start).max(&blocks_from), &right.start)?;
         applier.copy_thresholds(&left.start, &right.start)?;
         let state = RangeState::of_new_range(lease);
         let batch = applier.batch();
@@ -259,6 +260,7 @@ impl Core {
         &mut self,
         inner: &Inner,
         (range, at, boundary, apart): (RangeId, Bytes, Boundary, Option<Lease>),
+        blocks: Option<BlocksFrom>,
         reply: Reply,
         now: Timestamp,
     ) {
@@ -280,10 +282,13 @@ impl Core {
             let reason = "this node cannot make more ranges before it is started again";
             return reply.send(Err(ProposeError::Unavailable(reason.into())));
         };
+        let captain = self.captain_of(range).and_then(|captain| self.replicas.get(&captain));
+        let blocks = blocks.filter(|blocks| captain.and_then(Replica::crew_lease) == Some(blocks.lease));
+        let cut = (at, boundary, blocks.map(|blocks| blocks.key).unwrap_or_default());
         // What comes behind it goes by another lease: the keys of a crew do not change under one.
         let served = apart.map(|lease| self.end_lease_of(inner, range, lease, now)).transpose();
         match (served, self.touch(range)) {
-            (Ok(served), Some(replica)) => replica.propose_split((at, boundary), made, served, reply),
+            (Ok(served), Some(replica)) => replica.propose_split(cut, made, served, reply),
             (Err(refusal), _) => reply.send(Err(refusal)),
             (Ok(_), None) => unreachable!("it was looked at"),
         }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_raft::{Boundary, Lease, LeaseChanges, ProposeError, RangeId};
+use cairn_raft::{BlocksFrom, Boundary, Lease, LeaseChanges, ProposeError, RangeId};
 
 use super::admit::unless_canceled;
 use super::commit::changed_leaseholder;
@@ -63,10 +63,26 @@ impl Leaseholder {
 
     /// Has a range begin with the key `at`.
     pub async fn split(&self, at: &Bytes) -> Result<(), TxnError> {
-        self.store.split(at).await.map_err(|error| match self.lease() {
+        let split = async {
+            self.split_for(at, Boundary::Asked).await?;
+            self.store.split(at).await
+        };
+        split.await.map_err(|error| match self.lease() {
             Ok(_) => no_timestamp(error),
             Err(over) => over,
         })
+    }
+
+    /// [`cairn_raft::Store::split_for`], which is told where the blocks of intents begin that it has to cut.
+    pub(crate) async fn split_for(&self, at: &Bytes, boundary: Boundary) -> Result<(), ProposeError> {
+        // Who lays one over the key has this latch, and has made it known by the time he lets go.
+        let Ok(_latch) = self.latches.try_acquire_span(at, at) else {
+            return self.store.split_for(at, boundary).await;
+        };
+        let around = self.holders.with_block_over(at, None);
+        let first = around.iter().filter_map(|holder| holder.block_over(at)).min();
+        let blocks = BlocksFrom { key: first.unwrap_or_else(|| at.clone()), lease: self.lease };
+        self.store.split_among(at, boundary, blocks).await
     }
 
     /// Has a range begin with the key `at` that another node can lead, as what will be split from it. This tenure ends with it, and

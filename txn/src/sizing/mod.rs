@@ -159,7 +159,7 @@ impl Sizer {
                 let count = self.count(leaseholder, &range, enough).await?;
                 // From behind, so that all come from one range: who has missed the splits makes them at once.
                 for key in self.chart.counted(at, &count, store.is_alone()).iter().rev() {
-                    store.split_for(key, Boundary::Size).await.map_err(no_timestamp)?;
+                    leaseholder.split_for(key, Boundary::Size).await.map_err(no_timestamp)?;
                     tracing::info!(range = range.range, bytes = count.bytes, "a large range is split");
                 }
                 return Ok(count.bytes);
@@ -167,7 +167,7 @@ impl Sizer {
             Step::Halve(at) => {
                 self.chart.halved(at);
                 if let Some(key) = load::halving(&leaseholder.samples.since(0), &range, &self.lowest) {
-                    store.split_for(&key, Boundary::Load).await.map_err(no_timestamp)?;
+                    leaseholder.split_for(&key, Boundary::Load).await.map_err(no_timestamp)?;
                     tracing::info!(range = range.range, "a busy range is split");
                 }
             }

@@ -157,7 +157,7 @@ impl Parting {
             return Ok(true);
         }
         if !span.end.is_empty() && leaseholder.has_key(&span.end) {
-            store.split_for(&span.end, boundary).await.map_err(no_timestamp)?;
+            leaseholder.split_for(&span.end, boundary).await.map_err(no_timestamp)?;
         }
         leaseholder.split_apart(&span.start, boundary).await?;
         tracing::info!(range = leaseholder.captain, ?boundary, "a crew becomes two");
