@@ -269,7 +269,8 @@ fn no_statement_runs_again_and_again_for_locks_that_it_has_put_off_at_a_crew_whi
         };
         let (locked, ()) = futures_util::join!(txn.get_for_update(b"t"), ends);
         assert!(is_retried(&locked), "{locked:?}");
-        let mut is_in_vain = async || txn.restart_statement().await.is_ok() && txn.lock_now(false).await.is_err();
+        let mut is_in_vain =
+            async || txn.restart_statement().await.is_ok() && txn.lock_now(false).await.is_err();
         // The locks may not have been asked for yet.
         assert!(!(is_in_vain().await && is_in_vain().await));
     });
