@@ -228,6 +228,10 @@ impl Keeper {
     async fn mend_crew(&self, captain: RangeId, nodes: &Nodes<'_>) -> Result<bool, ProposeError> {
         let store = &self.store;
         let Some(progress) = store.progress_of_crew(captain).await else { return Ok(false) };
+        if let Some(node) = self.who_ends_change(captain, &progress) {
+            tracing::info!(range = captain, node, "a node that can end a change of voters gets the lease");
+            return store.cede(captain, node).await.map(|()| true);
+        }
         let Steps { added, removed, voters } = self.steps(captain, nodes, &progress);
         for &node in &added {
             tracing::info!(node, "a node gets a replica");
@@ -249,6 +253,25 @@ impl Keeper {
             }
         }
         Ok(aligned || !added.is_empty() || !removed.is_empty() || voters.is_some())
+    }
+
+    /// Who is to lead a crew in some of whose ranges a change has begun that takes this node's vote, and not in the captain. Such a
+    /// change is ended only by a leader that stays, and ranges change their leader only with their captain.
+    fn who_ends_change(&self, captain: RangeId, progress: &[ReplicaProgress]) -> Option<NodeId> {
+        let (ranges, mine) = (self.store.ranges(), self.store.identity().store);
+        let has = |range: &RangeDescriptor, node: NodeId, roles: [ReplicaRole; 2]| {
+            range.replicas.iter().any(|replica| replica.store == node && roles.contains(&replica.role()))
+        };
+        let crew = || ranges.iter().filter(|range| range.captain() == captain);
+        let goes =
+            crew().any(|range| has(range, mine, [ReplicaRole::VoterOutgoing, ReplicaRole::LearnerNext]));
+        if !goes || !is_calm(ranges.get(captain)?) {
+            return None;
+        }
+        let stays =
+            |node| crew().all(|range| has(range, node, [ReplicaRole::Voter, ReplicaRole::VoterIncoming]));
+        let close = progress.iter().filter(|replica| replica.is_close).map(|replica| replica.store);
+        close.filter(|node| !self.store.is_silent(*node)).find(|node| stays(*node))
     }
 
     /// What is to be done for a crew whose replicas have come so far.
