@@ -2,8 +2,9 @@
 
 use crate::expr::Scalar;
 use crate::func::Volatility;
+use crate::plan::aggregate::AggregateFunction;
 use crate::plan::logical::{CommonTable, Op, Plan, Subquery};
-use crate::plan::physical::RowSource;
+use crate::plan::physical::{OverWindow, RowSource};
 
 macro_rules! inputs {
     ($(#[$doc:meta])* $name:ident $($mut:tt)?) => {
@@ -100,6 +101,16 @@ fn acts(plan: &Plan) -> bool {
         _ => false,
     };
     own || inputs(plan).into_iter().any(acts)
+}
+
+/// Whether a plan has aggregates of users. As in PostgreSQL they are planned as if their functions had no effects, which these may have.
+pub fn has_defined_aggregates(plan: &Plan) -> bool {
+    let own = match &plan.op {
+        Op::Aggregate { calls, .. } => calls.iter().any(|call| matches!(call.function, AggregateFunction::Defined(_))),
+        Op::Window { calls, .. } => calls.iter().any(|call| matches!(call.function, OverWindow::Defined(_))),
+        _ => false,
+    };
+    own || inputs(plan).into_iter().any(has_defined_aggregates)
 }
 
 /// Whether an operator changes rows.

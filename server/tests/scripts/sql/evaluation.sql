@@ -70,3 +70,6 @@ SELECT o, (SELECT array_agg((SELECT i + o)) FROM unnest(ARRAY[1, 1, 2]) AS i) FR
 CREATE TABLE many AS SELECT g % 500 AS five_hundred, g % 50 AS fifty FROM generate_series(1, 5000) AS g;
 SELECT count(*) FROM many a, many b WHERE a.five_hundred = b.five_hundred AND EXISTS (
   SELECT FROM many c WHERE b.fifty = c.fifty AND NOT EXISTS (SELECT FROM many d WHERE a.five_hundred = d.five_hundred + 3));
+CREATE FUNCTION draws(bigint, int) RETURNS bigint LANGUAGE sql AS $$ SELECT nextval('runs') $$;
+CREATE AGGREGATE last_drawn(int) (sfunc = draws, stype = bigint);
+SELECT (SELECT last_drawn(i) FROM unnest(ARRAY[1, 2]) AS i WHERE i = k LIMIT 1) FROM (VALUES (1), (1), (1)) AS v (k);
