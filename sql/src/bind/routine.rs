@@ -12,7 +12,7 @@ use crate::catalog::routine::{ArgDesc, ArgMode, Language, is_open};
 use crate::catalog::{Oid, RoutineDesc, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::{Called, Scalar};
-use crate::func::{CastContext, FIELD, Volatility, lookup_function};
+use crate::func::{CastContext, FIELD, Volatility, lookup_function, reads_clock};
 use crate::plan::physical::RowSource;
 use crate::plan::{OutputColumn, PlanSettings, Variables};
 use crate::plpgsql::computed::Body;
@@ -371,6 +371,8 @@ impl Binder<'_> {
             let is_other = value.any(&mut |scalar| match scalar {
                 Scalar::Param { index, .. } => *index >= variables.types.len(),
                 Scalar::Routine { .. } | Scalar::Subquery { .. } | Scalar::Outer { .. } => true,
+                // There is no time that all who look for an entry agree on.
+                Scalar::Call { function, .. } => reads_clock(function),
                 _ => false,
             });
             // What a function in SQL is made of counts, whatever it says of itself.

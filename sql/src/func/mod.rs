@@ -57,6 +57,7 @@ pub use aggregate::{Aggregate, lookup_aggregate};
 pub use cast::{
     Cast, CastContext, CastMethod, FROM_TEXT, TO_TEXT, cast, goes_by_result, is_fixed, length_coercion,
 };
+pub use datetime::reads_clock;
 pub use domain::{BELONGS, ELEMENTS_BELONG};
 pub use event::Told;
 pub use hstore::ASSIGN_TEXT;

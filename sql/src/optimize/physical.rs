@@ -78,7 +78,8 @@ impl Builder<'_> {
                     Subquery::Exists => Wish { order: Vec::new(), limit: Some(1.0) },
                     _ => Wish::default(),
                 };
-                let has_effects = super::walk::has_effects(&subplan) || super::walk::has_defined_aggregates(&subplan);
+                let has_effects =
+                    super::walk::has_effects(&subplan) || super::walk::has_defined_aggregates(&subplan);
                 let subplan = self.build(*subplan, &wanted).node;
                 let runs = if slots.is_empty() { 1.0 } else { input.node.rows.max(1.0) };
                 let Ordered { node, order, fixed } = input;

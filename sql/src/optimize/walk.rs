@@ -106,7 +106,9 @@ fn acts(plan: &Plan) -> bool {
 /// Whether a plan has aggregates of users. As in PostgreSQL they are planned as if their functions had no effects, which these may have.
 pub fn has_defined_aggregates(plan: &Plan) -> bool {
     let own = match &plan.op {
-        Op::Aggregate { calls, .. } => calls.iter().any(|call| matches!(call.function, AggregateFunction::Defined(_))),
+        Op::Aggregate { calls, .. } => {
+            calls.iter().any(|call| matches!(call.function, AggregateFunction::Defined(_)))
+        }
         Op::Window { calls, .. } => calls.iter().any(|call| matches!(call.function, OverWindow::Defined(_))),
         _ => false,
     };

@@ -67,6 +67,9 @@ INSERT INTO parts VALUES (0), (5) RETURNING *;
 CREATE FUNCTION looked_up(n int) RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT count(*) FROM notes); END';
 --! differs: who writes an entry reads no table
 CREATE INDEX ON parts (looked_up(n));
+CREATE FUNCTION due(n int) RETURNS date IMMUTABLE LANGUAGE sql AS 'SELECT current_date + n';
+--! differs: whoever looks for an entry has to find it, also tomorrow
+CREATE INDEX ON parts (due(n));
 CREATE FUNCTION endless(n int) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$
 DECLARE
   result text := ''; --

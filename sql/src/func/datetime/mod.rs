@@ -231,6 +231,12 @@ static CLOCKS: &[Builtin] = &[
     .volatile(),
 ];
 
+/// Whether a function tells the time.
+pub fn reads_clock(function: &Builtin) -> bool {
+    CLOCKS.iter().any(|clock| clock.name == function.name)
+        || function.name == "age" && function.args.len() == 1
+}
+
 static OPERATORS: &[Builtin] = &[
     Builtin::new("date_pli", &[Date, Int4], Date, Body::Plain(|a| add_days(date(&a[0]), int4(&a[1]).into())))
         .operator("+"),
