@@ -65,7 +65,8 @@ fn one_snapshot_for_all_statements_of_read_committed() {
 
 #[test]
 fn bulk_that_overwrites_what_is_there() {
-    is_found_within(Plant::BlindBulk, 10, &["is not in the way"]);
+    // By who has overwritten a row, or by the batch that has lost it.
+    is_found_within(Plant::BlindBulk, 10, &["is not in the way", "Batch"]);
 }
 
 #[test]
