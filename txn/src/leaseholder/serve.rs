@@ -205,7 +205,7 @@ impl Leaseholder {
             Body::AskOutcome(asked) => {
                 let identity = TxnIdentity::try_from(&asked.identity)?;
                 self.bar_tries(&identity.anchor);
-                if asked.is_urgent {
+                if asked.is_urgent && !self.faults.answer_undecided {
                     self.stop_laying(&identity.txn_id).await?;
                 }
                 return self.outcome_of(&identity).await.map(Outcome::Ended);

@@ -23,7 +23,7 @@ pub const STEPS: [Progress; 3] = [Progress::Prepared, Progress::Settled, Progres
 const POLLS_OF_A_STEP: u64 = 30;
 
 /// A commit is held for up to so long after a lease has moved: mostly until the next leaseholder has asked for it.
-const LINGER_MICROS: u64 = 10_000;
+const LINGER_MICROS: u64 = 60_000;
 
 /// What is done to a commit that has writes at several leaseholders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
