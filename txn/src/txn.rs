@@ -842,6 +842,12 @@ impl Txn {
         here
     }
 
+    /// For one that has not begun: it takes the place of `other`, whose savepoints from before any write are its own then.
+    pub fn succeed(&mut self, other: &Txn) {
+        self.write_seq = other.write_seq;
+        other.marks.iter().for_each(|point| self.mark(*point));
+    }
+
     fn mark(&mut self, point: SeqNum) {
         self.marks.push(point);
         self.points.0.clear();

@@ -124,6 +124,11 @@ impl Cursors {
         self.retain(|cursor| cursor.running.is_none());
     }
 
+    /// A cursor's number among the portals.
+    pub fn number_of(&self, name: &str) -> Option<u64> {
+        self.open.get(name).map(|cursor| cursor.number)
+    }
+
     /// What was declared after portal `number` goes with the savepoint.
     pub fn end_after(&mut self, number: u64) {
         self.retain(|cursor| cursor.running.is_none() || cursor.number <= number);

@@ -31,6 +31,7 @@ impl Session {
         let txn = self.txn.as_deref_mut().filter(|txn| txn.past.is_none());
         let (Some(executable), Some(txn)) = (&compiled.query, txn) else { return Ok(()) };
         for (table, strength) in executable.locks(false) {
+            txn.has_asked_for_locks = true;
             txn.lock_relation(table, strength).await?;
         }
         Ok(())

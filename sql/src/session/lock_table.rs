@@ -106,6 +106,7 @@ impl Session {
             false => Some(Duration::ZERO),
         };
         txn.txn.set_lock_timeout(patience);
+        txn.has_asked_for_locks = true;
         let mut locked = Ok(());
         for id in all {
             if locked.is_ok() {

@@ -359,6 +359,7 @@ impl Session {
                 };
                 let resumed = self.resume(running, &columns, &portal.formats, max_rows, sink);
                 let finished = Box::pin(resumed).await?;
+                Box::pin(self.apply_effects()).await?;
                 if finished {
                     let tag = super::run::tag(columns.kind, running.returned);
                     portal.state = PortalState::Done;

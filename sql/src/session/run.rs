@@ -271,7 +271,7 @@ impl Session {
                 Err(error) => error,
             };
             let retry = error.fields().retryable && tries < TRIES && !self.cancel.is_canceled();
-            if !retry || self.shows_conflict(&error) || !sink.rewind(mark) {
+            if !retry || self.routines.has_fetched() || self.shows_conflict(&error) || !sink.rewind(mark) {
                 Box::pin(self.drop_effects()).await;
                 return Err(match (&compiled.planned, error.state()) {
                     // Else it is a function that may not run, and has said so.
@@ -290,7 +290,7 @@ impl Session {
                 Box::pin(self.node.catch_up(&self.cancel)).await?;
             }
             Box::pin(self.fetch_wanted(tries)).await?;
-            let first = self.txn.as_ref().is_some_and(|t| t.statements == 0);
+            let first = self.txn.as_ref().is_some_and(|t| t.is_untouched());
             if first {
                 Box::pin(self.restart_transaction()).await;
             } else {

@@ -108,6 +108,7 @@ impl Session {
         let means = self.means_of_ddl();
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
+        txn.statements += 1;
         means.ddl(&self.node, txn, "DISCARD TEMP").drop_temporary().await
     }
 }

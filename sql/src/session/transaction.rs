@@ -40,6 +40,8 @@ pub struct Transaction {
     lost: Option<SqlError>,
     /// Statements that have completed in it.
     pub(super) statements: u64,
+    /// The client has asked for locks, and counts on them. That is no statement: its modes may still be set.
+    pub(super) has_asked_for_locks: bool,
     /// Relations locked, and how.
     pub(super) locked: Vec<(Oid, LockStrength)>,
     /// Its statement reads without having locked objects, by a plan from this version of the catalog; with the snapshot for
@@ -70,6 +72,11 @@ impl Transaction {
     ) -> Context<'a> {
         let isolation = self.options.isolation;
         Context { txn: &mut self.txn, node, eval, memory, isolation, cancel, session: None }
+    }
+
+    /// Whether nothing has happened in it that a new one in its place would lack.
+    pub(super) fn is_untouched(&self) -> bool {
+        self.statements == 0 && !self.has_asked_for_locks
     }
 
     /// How many savepoints there are.
@@ -162,6 +169,7 @@ impl Session {
             is_ending: false,
             lost: None,
             statements: 0,
+            has_asked_for_locks: false,
             locked: Vec::new(),
             unlocked: None,
             is_watched: false,
@@ -681,8 +689,10 @@ impl Session {
     /// Starts the transaction over, when nothing of it has been completed.
     pub(super) async fn restart_transaction(&mut self) {
         if let Some(txn) = &mut self.txn {
+            let mut next = self.node.db().begin(txn.options.clone());
+            next.succeed(&txn.txn);
             txn.txn.rollback().await;
-            txn.start_over(self.node.db().begin(txn.options.clone()));
+            txn.start_over(next);
             txn.changes.start_over();
         }
     }

@@ -172,6 +172,7 @@ impl Session {
             Utility::RelocateLease(relocate) => self.relocate_lease(*relocate).await?,
             Utility::Explain { plan, options } => {
                 let lines = self.explain(plan, *options, &work.params).await?;
+                Box::pin(self.apply_effects()).await?;
                 let context = self.derived().text.clone();
                 let columns = [plan_column(*options)];
                 if simple {
@@ -240,6 +241,7 @@ impl Session {
             }
             Utility::Fetch(fetch) => {
                 let rows = self.fetch(fetch, &work, simple, sink).await?;
+                Box::pin(self.apply_effects()).await?;
                 format!("{} {rows}", if fetch.skip { "MOVE" } else { "FETCH" })
             }
             Utility::Close(name) => {
@@ -561,7 +563,7 @@ impl Session {
             match self.try_schema_change(utility, sink).await {
                 Err(e) if e.fields().retryable && tries < TRIES => {
                     tries += 1;
-                    if self.txn.as_ref().is_some_and(|t| t.statements == 0) {
+                    if self.txn.as_ref().is_some_and(|t| t.is_untouched()) {
                         self.restart_transaction().await;
                     } else {
                         let txn = self.txn.as_deref_mut().expect("it ran in one");
@@ -843,6 +845,7 @@ impl Session {
             }
             CopyTarget::To(plan) => {
                 let rows = self.copy_out(plan, options, sink).await?;
+                Box::pin(self.apply_effects()).await?;
                 if last && self.txn.as_ref().is_some_and(|t| !t.explicit) {
                     self.commit().await?;
                 }
@@ -957,6 +960,7 @@ impl Session {
         let (rows, last) = (copy.rows(), copy.last);
         txn.statements += 1;
         self.copy = None;
+        Box::pin(self.apply_effects()).await?;
         if last && !self.txn.as_ref().is_some_and(|t| t.explicit) {
             self.commit().await?;
         }

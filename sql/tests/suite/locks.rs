@@ -236,6 +236,66 @@ fn a_statement_that_runs_again_leaves_the_one_before_it_alone() {
     });
 }
 
+/// Runs a statement that waits for another session's change of `busy`, and so has to run again.
+async fn against(
+    other: &mut Session,
+    runtime: &Tasks,
+    one: &mut Session,
+    text: &str,
+) -> Result<Vec<Vec<i64>>, String> {
+    sql(other, "BEGIN; UPDATE busy SET v = v + 1").await;
+    let commits = async {
+        runtime.sleep(Duration::from_millis(100)).await;
+        sql(other, "COMMIT").await;
+    };
+    futures_util::join!(attempt(one, text), commits).0
+}
+
+#[test]
+fn a_first_statement_that_runs_again_keeps_what_came_before_it() {
+    const CHANGE: &str = "UPDATE busy SET v = v + 1 WHERE v >= 0";
+    with_nodes(1, |world, nodes| async move {
+        let runtime = Tasks(Arc::clone(&world.executor));
+        let (mut other, mut one) = (session(&nodes[0], 1), session(&nodes[0], 2));
+        sql(&mut other, "CREATE TABLE busy (k bigint PRIMARY KEY, v bigint); INSERT INTO busy VALUES (1, 0)")
+            .await;
+        sql(&mut other, "CREATE TABLE aside (k bigint); CREATE SEQUENCE numbers").await;
+
+        sql(&mut one, "BEGIN; SAVEPOINT a; SAVEPOINT b; SAVEPOINT c").await;
+        against(&mut other, &runtime, &mut one, CHANGE).await.expect("it runs again");
+        sql(&mut one, "ROLLBACK TO c; COMMIT").await;
+        assert_eq!(sql(&mut other, "SELECT v FROM busy").await, [[1]]);
+
+        sql(&mut one, "BEGIN; LOCK aside").await;
+        against(&mut other, &runtime, &mut one, CHANGE).await.expect("it runs again");
+        let refused = attempt(&mut other, "BEGIN; LOCK aside NOWAIT").await;
+        assert!(refused.expect_err("it is locked").starts_with("55P03"));
+        sql(&mut other, "ROLLBACK").await;
+        sql(&mut one, "COMMIT").await;
+
+        sql(&mut one, "CREATE TEMPORARY TABLE mine (k bigint)").await;
+        sql(&mut one, "BEGIN; DISCARD TEMP").await;
+        against(&mut other, &runtime, &mut one, CHANGE).await.expect("it runs again");
+        sql(&mut one, "COMMIT").await;
+        assert!(attempt(&mut one, "TABLE mine").await.expect_err("it is gone").starts_with("42P01"));
+
+        sql(&mut one, "BEGIN; DECLARE sets CURSOR FOR SELECT setval('numbers', 100 * g) FROM generate_series(1, 1) AS g").await;
+        sql(&mut one, "FETCH sets").await;
+        against(&mut other, &runtime, &mut one, CHANGE).await.expect("it runs again");
+        sql(&mut one, "COMMIT").await;
+        assert_eq!(sql(&mut other, "SELECT nextval('numbers')").await, [[101]]);
+
+        // A cursor cannot be moved back for it.
+        sql(&mut one, "BEGIN; DECLARE counts CURSOR FOR SELECT generate_series(1, 9)").await;
+        let moves = format!("DO $$ DECLARE c refcursor := 'counts'; BEGIN MOVE c; {CHANGE}; END $$");
+        assert!(
+            against(&mut other, &runtime, &mut one, &moves).await.expect_err("told").starts_with("40001")
+        );
+        one.close().await;
+        other.close().await;
+    });
+}
+
 #[test]
 fn a_conflict_that_changes_an_answer_is_told_with_all_that_is_known() {
     with_nodes(2, |_, nodes| async move {

@@ -95,7 +95,8 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
         if self.routines.depth == 0 && self.routines.kept.is_none() {
             let (changes, settings) = (txn.changes.clone(), self.settings.save());
-            self.routines.kept = Some(Box::new(Kept { changes, settings, last_portal: self.last_portal }));
+            self.routines.kept =
+                Some(Box::new(Kept { changes, settings, last_portal: self.last_portal, has_fetched: false }));
         }
         self.routines.depth += 1;
         let before = Before {
@@ -126,7 +127,7 @@ impl Session {
             return;
         }
         let Some(kept) = self.routines.kept.take() else { return };
-        let Kept { changes, settings, last_portal } = *kept;
+        let Kept { changes, settings, last_portal, .. } = *kept;
         if let Some(txn) = self.txn.as_deref_mut() {
             txn.changes.go_back(changes);
         }
@@ -387,7 +388,7 @@ impl Session {
         let mut tries = 0;
         loop {
             self.ensure_transaction();
-            let first = self.txn.as_ref().is_some_and(|txn| txn.statements == 0);
+            let first = self.txn.as_ref().is_some_and(|txn| txn.is_untouched());
             let ended = self.routines.ended;
             let outcome = self.try_procedure(utility, params, is_atomic).await;
             let error = match outcome {
@@ -402,7 +403,10 @@ impl Session {
                 Err(error) => error,
             };
             // What it has committed must not be done again.
-            let may_retry = error.fields().retryable && !is_inside && self.routines.ended == ended;
+            let may_retry = error.fields().retryable
+                && !is_inside
+                && self.routines.ended == ended
+                && !self.routines.has_fetched();
             if !may_retry || self.shows_conflict(&error) || tries == TRIES || self.cancel.is_canceled() {
                 Box::pin(self.drop_effects()).await;
                 return Err(error);

@@ -101,6 +101,13 @@ impl Session {
             Movement::BackwardAll => M::BackwardAll,
         };
         let cursor = Ident { name: self.cursor_name(frame, slot)?, position: 0 };
+        let number = self.cursors.number_of(&cursor.name);
+        if let Some(kept) = &mut self.routines.kept
+            && number.is_none_or(|number| number <= kept.last_portal)
+        {
+            kept.has_fetched = true;
+            self.effects.lock().drawn.settle();
+        }
         let fetch = ast::Fetch { cursor, movement, skip: into.is_none() };
         let work = Work {
             is_simple: false,

@@ -70,6 +70,8 @@ struct Kept {
     settings: Saved,
     /// Number of the portal or cursor that came last.
     last_portal: u64,
+    /// One of those was moved since, which cannot be undone.
+    has_fetched: bool,
 }
 
 /// A type, ordered.

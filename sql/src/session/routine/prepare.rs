@@ -337,6 +337,11 @@ impl Routines {
         self.kept.is_some()
     }
 
+    /// Whether they have moved a cursor that is older than the outermost statement, which therefore cannot begin anew.
+    pub fn has_fetched(&self) -> bool {
+        self.kept.as_ref().is_some_and(|kept| kept.has_fetched)
+    }
+
     /// Nothing that they have done is to be undone any more: a transaction has ended, or another statement begins.
     pub fn forget_kept(&mut self) {
         self.kept = None;
