@@ -152,7 +152,7 @@ fn misses_splits(seed: u64, faults: Faults) {
         world.isolate(off);
         // Some of the ranges are written to so much that their logs do not help any more.
         assert!(world.split(leader, &SPLITS[1..3]).await);
-        if seed % 2 == 0 {
+        if seed.is_multiple_of(2) {
             assert!(world.split(leader, &SPLITS[3..4]).await);
         } else {
             assert!(world.split_apart(leader, &SPLITS[3..4]).await);
@@ -165,7 +165,7 @@ fn misses_splits(seed: u64, faults: Faults) {
         }
         world.store(leader).expect("it runs").flush().await.expect("flushes");
         assert!(world.split(leader, &SPLITS[4..]).await);
-        if seed % 3 == 0 {
+        if seed.is_multiple_of(3) {
             world.crash(off);
             world.start(off).await;
         }
