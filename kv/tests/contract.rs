@@ -63,8 +63,9 @@ fn copy_dir(from: &Path, to: &Path) {
         let target = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy_dir(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
+        } else if let Err(error) = std::fs::copy(entry.path(), target) {
+            // What is of no use any more is removed in the background.
+            assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
         }
     }
 }

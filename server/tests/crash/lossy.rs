@@ -278,7 +278,11 @@ fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
         let name = entry?.file_name();
         let text = name.to_string_lossy();
         if ["CURRENT", "IDENTITY", "MANIFEST-", "OPTIONS-"].iter().any(|kind| text.starts_with(kind)) {
-            fs::copy(from.join(&name), to.join(&name))?;
+            match fs::copy(from.join(&name), to.join(&name)) {
+                // Those of the last life are removed in the background, once the database is open.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                other => other.map(drop)?,
+            }
         }
     }
     link_tables()
