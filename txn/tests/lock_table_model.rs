@@ -191,6 +191,7 @@ impl Model {
                 self.adopted.insert((by, key));
             }
         }
+        self.settle(key);
         (self.enqueue(who, key, strength, true), held)
     }
 
@@ -470,6 +471,17 @@ fn is_circle(text: &str) -> Result<(), TestCaseError> {
     Ok(())
 }
 
+/// Takes the steps on both sides, and ends all transactions.
+fn agree(steps: Vec<Step>) -> Result<(), TestCaseError> {
+    let table = LockTable::new(named(OBJECTS).0);
+    let mut pair = Pair { table, model: Model::default(), waiting: BTreeMap::new() };
+    for step in steps.into_iter().chain((1..=OWNERS).map(Step::End)) {
+        pair.step(step)?;
+    }
+    prop_assert_eq!(pair.table.describe(), "");
+    Ok(())
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 3_000, ..ProptestConfig::default() })]
 
@@ -477,16 +489,21 @@ proptest! {
     /// requests, and have found a deadlock exactly where there is one.
     #[test]
     fn agrees_with_a_model(steps in steps()) {
-        let table = LockTable::new(named(OBJECTS).0);
-        let mut pair = Pair { table, model: Model::default(), waiting: BTreeMap::new() };
-        for step in steps {
-            pair.step(step)?;
-        }
-        for owner in 1..=OWNERS {
-            pair.step(Step::End(owner))?;
-        }
-        prop_assert_eq!(pair.table.describe(), "");
+        agree(steps)?;
     }
+}
+
+/// A holder that was found by its intent asks for more, and waits for another holder, which then finds that intent, too.
+#[test]
+fn who_gives_way_lets_the_holder_of_the_intent_go_on() -> Result<(), TestCaseError> {
+    agree(vec![
+        Step::Lock(1, 0, LockStrength::KEY_SHARE),
+        Step::Lock(2, 0, LockStrength::KEY_SHARE),
+        Step::Yield(2, 0, 3),
+        Step::Lock(3, 0, LockStrength::AccessExclusive),
+        Step::Yield(1, 0, 3),
+        Step::Notice(3),
+    ])
 }
 
 /// Thousands wait for one key, and come and go, while some wait elsewhere, too: nobody has to look at all the others.

@@ -254,6 +254,9 @@ impl LockTable {
             } else if held.is_none() {
                 inner.adopted.entry(by.owner).or_default().push((key.clone(), hash));
             }
+        } else {
+            // It may want more, and have waited for `who` alone.
+            inner.settle(key, hash);
         }
         let attempt = inner.enqueue(self, who, key, hash, strength, true);
         if !matches!(attempt, Attempt::Deadlock(_)) {
