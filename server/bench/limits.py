@@ -1,11 +1,12 @@
 """Cairn under conflicts, large transactions and many ranges: what `bench.py --limits` runs.
 
-Conflicts and large transactions meet as many nodes as --nodes says, idle ranges always three. Nodes have the cache that
+Conflicts and large transactions meet as many nodes as --nodes says, ranges that change or are idle always three. Nodes have the cache that
 they have by default, and split ranges by size also where one is alone. One PostgreSQL has the same large transactions
 afterwards, which says what the machine can do.
 """
 
 import contextlib
+import math
 import os
 import pathlib
 import random
@@ -43,6 +44,8 @@ def measure(args, root):
         rows += conflicts(args, cairn)
     with started(args, root, args.nodes) as cairn:
         rows += large(args, cairn, root, script)
+    with started(args, root, NODES) as cairn:
+        rows += changing_ranges(args, cairn, script)
     with started(args, root, NODES) as few, started(args, root, NODES) as many:
         rows += idle_ranges(args, few, many, script)
     return replicated.heading(args) | {"nodes": args.nodes, "rows": rows}
@@ -154,7 +157,17 @@ def until_resolved(cairn):
 
 
 def beside(peer, script, work):
-    """What `work` returns, and the p99 of the others meanwhile, in ms from when each transaction was due."""
+    """What `work` returns, and the p99 of the others meanwhile."""
+    result, times, _ = others_beside(peer, script, work)
+    return result, p99_of(times)
+
+
+def p99_of(times):
+    return times[len(times) * 99 // 100]
+
+
+def others_beside(peer, script, work, may_fail=False):
+    """What `work` returns; the others' times meanwhile, sorted, in ms from when each transaction was due; and how many failed."""
     with tempfile.TemporaryDirectory() as logs:
         arguments = ["-f", str(script), "-M", "prepared", "-c", "4", "-R", str(OTHERS_RATE), "-T", "3600"]
         others = peer.begin_pgbench(*arguments, "--log", f"--log-prefix={logs}/others")
@@ -167,10 +180,40 @@ def beside(peer, script, work):
             time.sleep(max(begin + SHORTEST - time.monotonic(), 0))
         finally:
             others.send_signal(signal.SIGALRM)
-        counted(others)
+        failed = counted(others, may_fail).failed
         lines = [line for log in pathlib.Path(logs).iterdir() for line in log.read_text().splitlines()]
-    micros = sorted(int(line.split()[2]) for line in lines)
-    return result, micros[len(micros) * 99 // 100] / 1000
+    micros = [line.split()[2] for line in lines]
+    return result, sorted(int(found) / 1000 for found in micros if found != "failed"), failed
+
+
+def changing_ranges(args, cairn, script):
+    """The others' own table has a change of its ranges each second. What is usual is timed right before each kind of them."""
+    half = f"AT VALUES ({OTHERS_ROWS // 2})"
+
+    def in_turn(statements):
+        def work():
+            for statement in statements * math.ceil(args.runs * args.seconds / len(statements)):
+                cairn.psql(statement)
+                time.sleep(1)
+
+        return work
+
+    def row(name, work):
+        _, usual = beside(cairn, script, lambda: time.sleep(args.runs * args.seconds))
+        _, times, failed = others_beside(cairn, script, work, may_fail=True)
+        detail = f"{p99_of(times):.1f} and {usual:.1f} ms; the longest {times[-1]:,.0f} ms; {failed} of {len(times) + failed:,} failed"
+        return bounded(f"{name}: p99 against its usual", p99_of(times) / usual, detail, most=2)
+
+    split, merge = f"ALTER TABLE others SPLIT {half}", f"ALTER TABLE others MERGE {half}"
+    rows = [row("splits and merges", in_turn([split, merge])), row("crews made and ended", in_turn([f"{split} APART", merge]))]
+    cairn.psql(f"{split} APART")
+    crew = cairn.ranges("others")[-1]["crew"]
+    moves = [f"ALTER RANGE {crew} RELOCATE LEASE TO {node.number}" for node in reversed(cairn.leader_first())]
+    rows.append(row("leases moved", in_turn(moves)))
+    cairn.psql(CREATE_LARGE, f"INSERT INTO large SELECT i, 0, repeat(md5(i::text), 16) FROM generate_series(1, {args.large_rows // 10}) i")
+    until_resolved(cairn)
+    rows.append(row(f"a node with {args.large_rows // 10:,} rows is replaced", cairn.replace_last))
+    return rows
 
 
 def idle_ranges(args, few, many, script):
@@ -209,8 +252,8 @@ def report(results):
         f"# Conflicts, large transactions and many ranges, {results['date']}",
         "",
         f"`make bench BENCH=--limits` at {results['commit']}: {results['cores']} cores, {results['seconds']} s a run, "
-        f"median of {results['runs']}; {nodes}, for idle ranges {NODES}.",
-        f"Others change single rows of another table, {OTHERS_RATE} a second.",
+        f"median of {results['runs']}; {nodes}, for ranges that change or are idle {NODES}.",
+        f"Others change single rows of a table of their own, {OTHERS_RATE} a second.",
         "",
         *replicated.table_of_bounded(results["rows"]),
         "",

@@ -129,7 +129,7 @@ class CairnCluster(Peer):
     name = "cairn"
 
     def __init__(self, root, binary):
-        self.binary = binary
+        self.root, self.binary = root, binary
         self.nodes = [CairnNode(root, binary, number) for number in range(1, NODES + 1)]
 
     @property
@@ -150,6 +150,15 @@ class CairnCluster(Peer):
                 return self.psql("CREATE TABLE first ()")
             time.sleep(0.02)
         sys.exit(f"not all nodes vote: {self.status()}")
+
+    def replace_last(self):
+        """A new node joins, and the last one is decommissioned."""
+        old, new = self.nodes[-1], CairnNode(self.root, self.binary, len(self.nodes) + 1)
+        new.cache_mib, new.options = old.cache_mib, old.options
+        self.nodes.append(new)
+        new.launch(self.nodes)
+        new.wait_until_ready()
+        self.ask("node", "decommission", old.number)
 
     def ask(self, *command):
         done = subprocess.run([self.binary, *command, "--host", self.nodes[0].rpc], capture_output=True, text=True)
