@@ -16,6 +16,7 @@ use prost::Message as _;
 use tokio::sync::Notify;
 
 use crate::driver::Work;
+use crate::exchange::Reach;
 use crate::liveness::{LivenessMessage, Now, Terms};
 use crate::message::{FRAME_BYTES, RaftFrame};
 use crate::store::{Inner, StoreConfig};
@@ -98,7 +99,7 @@ impl Cluster {
 
     /// The same in all ranges.
     fn stir_all(&self) {
-        self.is_for_all.store(true, Ordering::Relaxed);
+        self.is_for_all.store(true, Ordering::SeqCst);
         self.stir();
     }
 
@@ -315,7 +316,7 @@ fn send(inner: &Inner, to: NodeId, message: &LivenessMessage) {
 async fn receive(weak: Weak<Inner>) {
     let Some(env) = weak.upgrade().map(|inner| inner.env.clone()) else { return };
     let mut last_tick = env.clock.monotonic_nanos();
-    let mut last_of_all = last_tick;
+    let mut last_sweep = last_tick;
     loop {
         let Some(inner) = weak.upgrade() else { return };
         let stirred = Arc::clone(&inner.cluster.stirred);
@@ -354,12 +355,17 @@ async fn receive(weak: Weak<Inner>) {
         if now >= last_tick + between {
             last_tick = now;
             if !inner.cluster.tick_waits.swap(true, Ordering::Relaxed) {
-                let is_due = now >= last_of_all + QUIET_TICK.as_nanos() as u64;
-                let all = inner.cluster.is_for_all.swap(false, Ordering::Relaxed) || is_due;
-                if all {
-                    last_of_all = now;
+                let reach = if inner.cluster.is_for_all.swap(false, Ordering::SeqCst) {
+                    Reach::All
+                } else if now >= last_sweep + QUIET_TICK.as_nanos() as u64 {
+                    Reach::Due
+                } else {
+                    Reach::Awake
+                };
+                if reach != Reach::Awake {
+                    last_sweep = now;
                 }
-                work.push(Work::Tick { all });
+                work.push(Work::Tick { reach });
             }
         }
         if now >= gathers_until {

@@ -36,7 +36,7 @@ use crate::RangeId;
 use crate::cluster::HUNG_NANOS;
 use crate::command::{Boundary, RangeDescriptor, RemovedReplica, is_split};
 use crate::entries::RangeLog;
-use crate::exchange::Early;
+use crate::exchange::{Early, Reach};
 use crate::flush::flush_engine;
 use crate::log::Log;
 use crate::membership::Change;
@@ -105,8 +105,8 @@ pub(crate) enum Work {
     Cede { range: RangeId, to: NodeId, reply: Reply },
     /// Messages of another store's replicas. Nobody waits for it.
     Receive { from: NodeId, frame: RaftFrame },
-    /// Time has passed, also for ranges at rest if it is for `all`. Nobody waits for it.
-    Tick { all: bool },
+    /// Time has passed. Nobody waits for it.
+    Tick { reach: Reach },
     /// What was gathered for another store is due. Nobody waits for it.
     Send,
 }
@@ -205,6 +205,8 @@ pub(crate) struct Core {
     pub(crate) touched: Vec<RangeId>,
     /// The ranges that the next tick may find something to do for.
     pub(crate) awake: BTreeSet<RangeId>,
+    /// From which monotonic time on a sweep may ([`Reach::Due`]). A range that stands there too early is ticked for nothing.
+    pub(crate) agenda: BTreeSet<(u64, RangeId)>,
     /// What this store has of each crew.
     pub(crate) crews: Vec<Crew>,
     /// Somebody else leads a captain.
@@ -542,6 +544,7 @@ impl Core {
             ranking: Ranking::default(),
             touched: Vec::new(),
             awake: BTreeSet::new(),
+            agenda: BTreeSet::new(),
             crews: Vec::new(),
             is_captain_new: false,
             early: Vec::new(),
@@ -666,7 +669,7 @@ impl Core {
                     Err(reason) => Err(ProposeError::Unavailable(reason)),
                 }),
                 Work::Receive { from, frame } => self.receive(inner, from, frame)?,
-                Work::Tick { all } => self.tick(inner, all)?,
+                Work::Tick { reach } => self.tick(inner, reach)?,
                 // As each batch does.
                 Work::Send => {}
             }
@@ -705,7 +708,7 @@ impl Core {
                 continue;
             }
             if std::mem::take(&mut self.is_captain_new) {
-                self.tick(inner, true)?;
+                self.tick(inner, Reach::All)?;
                 continue;
             }
             match self.propose_leases(inner)? {
@@ -722,6 +725,7 @@ impl Core {
         self.start_snapshots(inner)?;
         self.touched.retain(|range| {
             let Some(replica) = self.replicas.get_mut(range) else { return false };
+            self.agenda.insert((0, *range));
             if let Some(upto) = replica.takes_closed() {
                 inner.pasts.close(*range, upto);
             }

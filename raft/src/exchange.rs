@@ -1,6 +1,7 @@
 //! What the driver has to do with other stores: takes in their messages, lets time pass, sends its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use cairn_kv::seam::{Channel, NodeId};
 use cairn_kv::{Result, Timestamp};
@@ -29,6 +30,17 @@ pub(crate) struct Early {
     sent: RangeMessage,
     /// Monotonic time.
     came_nanos: u64,
+}
+
+/// The ranges that a tick is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Those that have something to do.
+    Awake,
+    /// A sweep: also those to which anything has happened since the last one, or whose time has come ([`Replica::next_sweep`]).
+    Due,
+    /// A sweep of all: support has begun or ended, or a captain has another leader.
+    All,
 }
 
 impl Core {
@@ -207,14 +219,27 @@ impl Core {
         }
     }
 
-    /// Time has passed for the ranges that have something to do, or for `all`.
-    pub(crate) fn tick(&mut self, inner: &Inner, all: bool) -> Result<()> {
+    /// Time has passed for some ranges.
+    pub(crate) fn tick(&mut self, inner: &Inner, reach: Reach) -> Result<()> {
         let (terms, now) = (inner.cluster.terms.read(), inner.now_for_liveness());
         let captains = self.crews.iter().filter_map(|crew| self.replicas.get(&crew.captain));
         let leaders: BTreeMap<RangeId, Option<NodeId>> =
             captains.map(|captain| (captain.range, captain.leader())).collect();
-        let ranges: Vec<RangeId> =
-            if all { self.replicas.keys().copied().collect() } else { self.awake.iter().copied().collect() };
+        let mut ranges = match reach {
+            Reach::All => self.replicas.keys().copied().collect(),
+            Reach::Awake | Reach::Due => self.awake.clone(),
+        };
+        if reach != Reach::Awake {
+            ranges.extend(&self.touched);
+            ranges.extend(
+                self.agenda.extract_if(..=(now.nanos, RangeId::MAX), |_| true).map(|(_, range)| range),
+            );
+        }
+        inner.stats.visits.fetch_add(ranges.len() as u64, Ordering::Relaxed);
+        if !ranges.is_empty() {
+            // A tick forgets snapshots that have arrived, and touches nothing for that.
+            self.progress.clear();
+        }
         for range in ranges {
             let Some(replica) = self.replicas.get_mut(&range) else {
                 self.awake.remove(&range);
@@ -243,6 +268,10 @@ impl Core {
             let lease_is_due = replica.takes_lease_due();
             if replica.raw.has_ready() && !std::mem::replace(&mut replica.is_touched, true) {
                 self.touched.push(range);
+            }
+            if reach != Reach::Awake {
+                let next = if is_quiet { replica.next_sweep(&terms) } else { Some(0) };
+                self.agenda.extend(next.map(|nanos| (nanos, range)));
             }
             if is_quiet {
                 self.awake.remove(&range);

@@ -258,6 +258,8 @@ pub struct StoreStats {
     pub log_end: u64,
     /// Flushes completed.
     pub flushes: u64,
+    /// Replicas that were looked at because time has passed: those to which nothing happens are to cost nothing.
+    pub visits: u64,
 }
 
 /// A store to be. Boxed, as the code of a future is made wherever it is awaited, with all that it awaits.
@@ -1234,6 +1236,7 @@ pub(crate) struct StatCounters {
     pub(crate) log_bytes: AtomicU64,
     pub(crate) log_end: AtomicU64,
     pub(crate) flushes: AtomicU64,
+    pub(crate) visits: AtomicU64,
 }
 
 impl StatCounters {
@@ -1244,6 +1247,7 @@ impl StatCounters {
             log_bytes: self.log_bytes.load(Ordering::Relaxed),
             log_end: self.log_end.load(Ordering::Relaxed),
             flushes: self.flushes.load(Ordering::Relaxed),
+            visits: self.visits.load(Ordering::Relaxed),
         }
     }
 }

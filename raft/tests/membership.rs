@@ -183,10 +183,12 @@ fn a_follower_that_was_cut_off_for_long_comes_back_by_a_snapshot() {
             world.network.heal();
             let begun = world.now_ms();
             loop {
-                world.sleep(20).await;
+                // Also between the snapshot's arrival and the next tick: what is said then must not be kept.
+                world.sleep(1).await;
                 // Whoever leads now: the one that was cut off does not disturb.
                 let Some(&leader) = world.serving().first() else { continue };
-                let progress = progress_of(&world.store(leader).expect("it runs"), world.ids[off]).await;
+                let crew = world.store(leader).expect("it runs").progress_of_crew(FIRST_RANGE).await;
+                let progress = crew.into_iter().flatten().find(|p| p.store == world.ids[off]);
                 if progress.is_some_and(|p| !p.needs_snapshot && p.matched > 300) {
                     break;
                 }

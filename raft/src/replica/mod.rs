@@ -25,7 +25,7 @@ use cairn_kv::thresholds::{self, Thresholds};
 use cairn_kv::{Error, Result, Timestamp, local_keys};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
-use raft::{ProgressState, RawNode, StateRole};
+use raft::{Progress, ProgressState, RawNode, StateRole};
 
 use self::merge::Taken;
 pub(crate) use self::merge::{Ended, Merging, Next, next_merge};
@@ -545,22 +545,40 @@ impl Replica {
         self.consider_campaign(terms, now, silence, sync_nanos, turn, draw)
     }
 
-    /// Sends a heartbeat to followers that lack entries, do not know what is committed, or have to say that they
-    /// follow: they answer, and get what they lack. One that is not there is not told at every tick. Whether there is
-    /// such a follower.
+    /// From which monotonic time on a tick may find something to do for one that is quiet, if nothing happens to it, and no support
+    /// begins or ends.
+    pub(crate) fn next_sweep(&self, terms: &Terms) -> Option<u64> {
+        if !self.leads() {
+            return Some(self.asks_at());
+        }
+        let lacks = |(replica, store): (&u64, &NodeId)| {
+            self.raw.raft.prs().get(*replica).is_some_and(|progress| self.is_lacking(*store, progress, terms))
+        };
+        self.peers.iter().any(lacks).then_some(0)
+    }
+
+    /// Whether the follower on `store` lacks entries, does not know what is committed, or has to say that it follows.
+    fn is_lacking(&self, store: NodeId, progress: &Progress, terms: &Terms) -> bool {
+        let follows = match &self.leadership {
+            Some((_, fortification)) => {
+                terms.got(store).is_none() || fortification.is_followed_by(store, terms)
+            }
+            None => true,
+        };
+        let log = &self.raw.raft.raft_log;
+        progress.matched < log.last_index() || progress.committed_index < log.committed || !follows
+    }
+
+    /// Sends a heartbeat to followers that lack something: they answer, and get it. One that is not there is not told at every
+    /// tick. Whether there is such a follower.
     fn speak(&mut self, terms: &Terms, now: Now) -> bool {
         let raft = &self.raw.raft;
-        let (last, committed, term) = (raft.raft_log.last_index(), raft.raft_log.committed, raft.term);
+        let (committed, term) = (raft.raft_log.committed, raft.term);
         let (mut heartbeats, mut is_lacking) = (Vec::new(), false);
         for (&replica, &store) in &self.peers {
             let Some(progress) = raft.prs().get(replica) else { continue };
-            let got = terms.got(store);
-            let follows = match &self.leadership {
-                Some((_, fortification)) => got.is_none() || fortification.is_followed_by(store, terms),
-                None => true,
-            };
-            let lacks = progress.matched < last || progress.committed_index < committed || !follows;
-            let is_there = got.is_some_and(|got| got.until > now.hlc);
+            let lacks = self.is_lacking(store, progress, terms);
+            let is_there = terms.got(store).is_some_and(|got| got.until > now.hlc);
             // Support begins anew where that one comes back, and wakes all ranges: until then these need not stay awake.
             is_lacking |= lacks && (is_there || self.is_captain());
             if lacks && (is_there || self.ticks.is_multiple_of(ASK_THE_SILENT)) {

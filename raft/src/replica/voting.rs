@@ -369,13 +369,17 @@ impl Replica {
     /// Whether to ask the others if this is a replica still: it has heard of no leader for long. An idle leader says
     /// nothing either, so each silence asks ever more seldom.
     pub(crate) fn asks_for_membership(&mut self, now: Now) -> bool {
-        let silent = now.nanos.saturating_sub(self.voting.heard_nanos);
-        let asked = self.voting.asked_nanos.saturating_sub(self.voting.heard_nanos);
-        let asks = !self.leads() && silent >= (2 * asked).max(ASK_AFTER.as_nanos() as u64);
+        let asks = !self.leads() && now.nanos >= self.asks_at();
         if asks {
             self.voting.asked_nanos = now.nanos;
         }
         asks
+    }
+
+    /// The monotonic time at which it does that next, unless it hears a leader.
+    pub(super) fn asks_at(&self) -> u64 {
+        let asked = self.voting.asked_nanos.saturating_sub(self.voting.heard_nanos);
+        self.voting.heard_nanos + (2 * asked).max(ASK_AFTER.as_nanos() as u64)
     }
 
     /// Stands for election.
