@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 use raft::eraftpb::{self, Entry, EntryType, HardState};
 
 use crate::RangeId;
+use crate::closed::Lull;
 use crate::cluster::HUNG_NANOS;
 use crate::command::{Boundary, RangeDescriptor, RemovedReplica, is_split};
 use crate::entries::RangeLog;
@@ -209,6 +210,10 @@ pub(crate) struct Core {
     pub(crate) agenda: BTreeSet<(u64, RangeId)>,
     /// What this store has of each crew.
     pub(crate) crews: Vec<Crew>,
+    /// By captain, of crews for which a timestamp was closed here.
+    pub(crate) lulls: BTreeMap<RangeId, Lull>,
+    /// The number of the lull that began last.
+    pub(crate) last_lull: u64,
     /// Somebody else leads a captain.
     is_captain_new: bool,
     /// Messages for ranges that were not here.
@@ -546,6 +551,8 @@ impl Core {
             awake: BTreeSet::new(),
             agenda: BTreeSet::new(),
             crews: Vec::new(),
+            lulls: BTreeMap::new(),
+            last_lull: 0,
             is_captain_new: false,
             early: Vec::new(),
             unanswered: BTreeMap::new(),
@@ -587,6 +594,7 @@ impl Core {
     /// Publishes who leads a range, and under which lease.
     pub(crate) fn leadership_changed(&mut self, inner: &Inner, range: RangeId) {
         self.count_led(range);
+        self.lulls.clear();
         // Perhaps it is to go elsewhere, or somebody has to stand for it.
         inner.cluster.stir();
         inner.publish_leadership(range, self.replicas.get(&range));
@@ -726,6 +734,9 @@ impl Core {
         self.touched.retain(|range| {
             let Some(replica) = self.replicas.get_mut(range) else { return false };
             self.agenda.insert((0, *range));
+            if let Some(lull) = self.lulls.get_mut(&replica.captain()) {
+                lull.disturb(*range);
+            }
             if let Some(upto) = replica.takes_closed() {
                 inner.pasts.close(*range, upto);
             }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
+use cairn_kv::Result;
 use cairn_kv::seam::{Channel, NodeId};
-use cairn_kv::{Result, Timestamp};
 use prost::Message as _;
 use raft::eraftpb::{self, Entry, EntryType, MessageType};
 
@@ -14,7 +14,7 @@ use crate::driver::Core;
 use crate::liveness::{Now, Terms};
 use crate::message::{FRAME_BYTES, RaftFrame, RangeMessage};
 use crate::quorum::Gathered;
-use crate::replica::{Received, Replica, Turn};
+use crate::replica::{Received, Turn};
 use crate::store::Inner;
 
 /// For so long a message waits for its range: who still stands or leads then has said so again.
@@ -37,7 +37,7 @@ pub(crate) struct Early {
 pub(crate) enum Reach {
     /// Those that have something to do.
     Awake,
-    /// A sweep: also those to which anything has happened since the last one, or whose time has come ([`Replica::next_sweep`]).
+    /// A sweep: also those to which anything has happened since the last one, or whose time has come ([`crate::replica::Replica::next_sweep`]).
     Due,
     /// A sweep of all: support has begun or ended, or a captain has another leader.
     All,
@@ -62,18 +62,14 @@ impl Core {
             return Ok(());
         }
         if sent.asks != 0 || sent.removed != 0 {
+            if let Some(lull) = self.lulls.get_mut(&range) {
+                lull.is_missed(sent.lull);
+            }
             self.receive_membership(inner, from, sent);
             return Ok(());
         }
         if sent.closed != 0 {
-            // That is said of all ranges, and gives none of them anything to do.
-            if let Some(replica) = self.replicas.get_mut(&range) {
-                replica.closing.hear(sent.closed_at, Timestamp(sent.closed));
-                replica.hear_passed(sent.passed);
-                if let Some(upto) = replica.takes_closed() {
-                    inner.pasts.close(range, upto);
-                }
-            }
+            self.hear_closed(inner, from, *incarnation, sent);
             return Ok(());
         }
         let message = match sent.message() {
@@ -225,7 +221,7 @@ impl Core {
         let captains = self.crews.iter().filter_map(|crew| self.replicas.get(&crew.captain));
         let leaders: BTreeMap<RangeId, Option<NodeId>> =
             captains.map(|captain| (captain.range, captain.leader())).collect();
-        let mut ranges = match reach {
+        let mut ranges: BTreeSet<RangeId> = match reach {
             Reach::All => self.replicas.keys().copied().collect(),
             Reach::Awake | Reach::Due => self.awake.clone(),
         };
@@ -320,24 +316,6 @@ impl Core {
                 } else {
                     self.outgoing.entry(store).or_default().push(sent.with(&message));
                 }
-            }
-        }
-    }
-
-    /// Says, to the other replicas of all ranges of a crew that are led here, that nothing commits at or below `upto` any more.
-    pub(crate) fn close_past(&mut self, inner: &Inner, captain: RangeId, upto: Timestamp) {
-        let led = self.crews.iter().filter(|crew| crew.captain == captain).flat_map(|crew| &crew.led);
-        for range in led {
-            let has_lease = |replica: &&mut Replica| replica.lease().is_some();
-            let Some(replica) = self.replicas.get_mut(range).filter(has_lease) else { continue };
-            let index = replica.closes(upto);
-            if let Some(upto) = replica.takes_closed() {
-                inner.pasts.close(*range, upto);
-            }
-            let passed = replica.slowest();
-            for store in replica.peers() {
-                let told = RangeMessage { passed, ..RangeMessage::closed(*range, index, upto.0) };
-                self.outgoing.entry(store).or_default().push(told);
             }
         }
     }

@@ -70,6 +70,13 @@ pub struct RangeMessage {
     /// See `closed`.
     #[prost(uint64, tag = "8")]
     pub closed_at: u64,
+    /// With `closed`: the range is in the lull of this number from now on ([`crate::closed`]); zero: in none. With `asks`, which earlier
+    /// builds take no harm of: the sender lacks some ranges of that lull.
+    #[prost(uint64, tag = "15")]
+    pub lull: u64,
+    /// With `closed`, of a captain: it is not in that lull, but so many of the receiver's ranges are, and closed alike.
+    #[prost(uint64, tag = "16")]
+    pub lulled: u64,
     /// To a replica that is not known to have anything yet, and from a candidate: the range's first key.
     #[prost(bytes = "bytes", tag = "10")]
     pub start: Bytes,

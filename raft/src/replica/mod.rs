@@ -638,6 +638,11 @@ impl Replica {
         self.state.index
     }
 
+    /// Whether the entry at `index` is applied.
+    pub(crate) fn has_applied(&self, index: u64) -> bool {
+        index <= self.state.index
+    }
+
     /// What is closed here since this was last asked.
     pub(crate) fn takes_closed(&mut self) -> Option<Timestamp> {
         self.closing.take(if self.faults.close_early { u64::MAX } else { self.state.index })
