@@ -214,6 +214,8 @@ pub(crate) struct Core {
     pub(crate) lulls: BTreeMap<RangeId, Lull>,
     /// The number of the lull that began last.
     pub(crate) last_lull: u64,
+    /// By captain, how far stores have come with a crew, while nothing has happened to any range since that was looked at.
+    pub(crate) progress: BTreeMap<RangeId, Vec<ReplicaProgress>>,
     /// Somebody else leads a captain.
     is_captain_new: bool,
     /// Messages for ranges that were not here.
@@ -553,6 +555,7 @@ impl Core {
             crews: Vec::new(),
             lulls: BTreeMap::new(),
             last_lull: 0,
+            progress: BTreeMap::new(),
             is_captain_new: false,
             early: Vec::new(),
             unanswered: BTreeMap::new(),
@@ -595,6 +598,7 @@ impl Core {
     pub(crate) fn leadership_changed(&mut self, inner: &Inner, range: RangeId) {
         self.count_led(range);
         self.lulls.clear();
+        self.progress.clear();
         // Perhaps it is to go elsewhere, or somebody has to stand for it.
         inner.cluster.stir();
         inner.publish_leadership(range, self.replicas.get(&range));
@@ -731,6 +735,9 @@ impl Core {
             while self.step_ready(inner, false, &Truncations::default()).await? {}
         }
         self.start_snapshots(inner)?;
+        if !self.touched.is_empty() || !truncations.is_empty() {
+            self.progress.clear();
+        }
         self.touched.retain(|range| {
             let Some(replica) = self.replicas.get_mut(range) else { return false };
             self.agenda.insert((0, *range));

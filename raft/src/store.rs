@@ -1,8 +1,8 @@
 //! A store: one node's log, ranges and engine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -900,6 +900,8 @@ pub struct Ranges {
     firsts: Vec<Bytes>,
     captains: Vec<RangeId>,
     regrouped: Timestamp,
+    /// The captains of crews that are not [even](Ranges::is_even), once that was asked.
+    uneven: OnceLock<BTreeSet<RangeId>>,
 }
 
 impl Ranges {
@@ -914,7 +916,7 @@ impl Ranges {
         captains.sort_unstable();
         captains.dedup();
         let regrouped = Timestamp(ranges.iter().map(|range| range.since).max().unwrap_or(0));
-        Ranges { ranges, firsts, captains, regrouped }
+        Ranges { ranges, firsts, captains, regrouped, uneven: OnceLock::new() }
     }
 
     /// The one that has `key`, if it is here.
@@ -979,6 +981,18 @@ impl Ranges {
     /// Those whose leases stand for all of them, ascending: the first range, and what was split apart.
     pub fn captains(&self) -> &[RangeId] {
         &self.captains
+    }
+
+    /// Whether those of a captain's crew all have their replicas on the same stores, in the same parts.
+    pub fn is_even(&self, captain: RangeId) -> bool {
+        let uneven = self.uneven.get_or_init(|| {
+            let mut first = BTreeMap::new();
+            let differs = |range: &&Arc<RangeDescriptor>| {
+                *first.entry(range.captain()).or_insert_with(|| range.members()) != range.members()
+            };
+            self.ranges.iter().filter(differs).map(|range| range.captain()).collect()
+        });
+        !uneven.contains(&captain)
     }
 
     /// Whether it is known that a captain has no crew any more.

@@ -34,6 +34,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use cairn_kv::effects::Effects;
 use cairn_kv::engine::Engine;
@@ -398,10 +399,25 @@ impl Core {
 
     /// How far the stores have come with all ranges of a crew, where this one leads them: of each what is worst. Their parts
     /// are those in the captain, which is the last one to change.
-    pub(crate) fn progress_of_crew(&self, inner: &Inner, captain: RangeId) -> Option<Vec<ReplicaProgress>> {
+    pub(crate) fn progress_of_crew(
+        &mut self,
+        inner: &Inner,
+        captain: RangeId,
+    ) -> Option<Vec<ReplicaProgress>> {
         let now = inner.now_for_liveness();
         let mut all = self.replicas.get(&captain)?.progress(now)?;
+        if let Some(known) = self.progress.get(&captain).filter(|_| self.touched.is_empty()) {
+            // Only silences have grown.
+            return Some(
+                known
+                    .iter()
+                    .zip(all)
+                    .map(|(known, of)| ReplicaProgress { silent: of.silent, ..*known })
+                    .collect(),
+            );
+        }
         for replica in self.crew(captain).filter(|replica| !replica.is_captain()) {
+            inner.stats.visits.fetch_add(1, Ordering::Relaxed);
             let progress = replica.progress(now)?;
             for of_store in &mut all {
                 match progress.iter().find(|of| of.store == of_store.store) {
@@ -414,6 +430,7 @@ impl Core {
                 }
             }
         }
+        self.progress.insert(captain, all.clone());
         Some(all)
     }
 }

@@ -233,6 +233,9 @@ impl Keeper {
             return store.cede(captain, node).await.map(|()| true);
         }
         let Steps { added, removed, voters } = self.steps(captain, nodes, &progress);
+        if added.is_empty() && removed.is_empty() && voters.is_none() && store.ranges().is_even(captain) {
+            return Ok(false);
+        }
         for &node in &added {
             tracing::info!(node, "a node gets a replica");
             store.add_learner(captain, node).await?;
@@ -259,6 +262,9 @@ impl Keeper {
     /// change is ended only by a leader that stays, and ranges change their leader only with their captain.
     fn who_ends_change(&self, captain: RangeId, progress: &[ReplicaProgress]) -> Option<NodeId> {
         let (ranges, mine) = (self.store.ranges(), self.store.identity().store);
+        if ranges.is_even(captain) {
+            return None;
+        }
         let has = |range: &RangeDescriptor, node: NodeId, roles: [ReplicaRole; 2]| {
             range.replicas.iter().any(|replica| replica.store == node && roles.contains(&replica.role()))
         };
