@@ -2,7 +2,7 @@
 
 mod support;
 
-use cairn_kv::sim::SimRng;
+use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Boundary, Faults, ProposeError};
 
@@ -1111,4 +1111,87 @@ fn ranges_at_rest_rest() {
         let after = store.stats();
         assert!(after.syncs - before.syncs <= 110, "{} syncs for 50 commits", after.syncs - before.syncs);
     });
+}
+
+/// Whether a node's replica with `key` says that it has all up to a timestamp.
+fn is_closed(world: &World, node: usize, key: &str, upto: cairn_kv::Timestamp) -> bool {
+    let store = world.store(node).expect("it runs");
+    let range = store.ranges().find(key.as_bytes()).expect("it is here").range;
+    store.complete(range).is_some_and(|complete| complete.upto >= upto)
+}
+
+#[test]
+fn time_passes_without_a_look_at_ranges_to_which_nothing_happens() {
+    let world = World::new(1, Faults::default());
+    world.run(async {
+        let leader = world.up().await;
+        let store = world.store(leader).expect("it runs");
+        let keys: Vec<String> = (0..100).map(|number| format!("r{number:04}")).collect();
+        for key in &keys {
+            store.split(&key.clone().into()).await.expect("it leads");
+        }
+        // What a leaseholder does each second. Returns what is closed.
+        let pass = async |seconds: u64| {
+            let mut upto = cairn_kv::Timestamp::ZERO;
+            for _ in 0..seconds {
+                upto = store.hlc().reading();
+                store.close_past(FIRST_RANGE, upto).await.expect("it leads");
+                store.progress_of_crew(FIRST_RANGE).await.expect("it leads all");
+                world.sleep(1_000).await;
+            }
+            upto
+        };
+        let are_closed = |upto| (0..3).all(|node| keys.iter().all(|key| is_closed(&world, node, key, upto)));
+        let visits = || [0, 1, 2].map(|node| world.store(node).expect("it runs").stats().visits);
+        // Followers ask whether they are replicas after 5, 10, 20 and 40 seconds.
+        pass(25).await;
+        let before = visits();
+        assert!(are_closed(pass(10).await));
+        assert_eq!(visits(), before.map(|visits| visits + 10), "the captain's word alone");
+
+        // Who has forgotten which ranges are told together is told again.
+        world.crash((leader + 1) % 3);
+        world.start((leader + 1) % 3).await;
+        assert!(are_closed(pass(3).await));
+    });
+}
+
+#[test]
+fn what_is_closed_in_ranges_together_is_in_each_replica_that_says_so() {
+    for seed in seeds(6) {
+        let (world, rng) = (World::new(seed, Faults::default()), SimRng::stream(seed, "writes"));
+        world.run(async {
+            let leader = world.up().await;
+            assert!(world.split(leader, &SPLITS).await, "seed {seed}");
+            world.sleep(500).await;
+            let (store, slow) = (world.store(leader).expect("it runs"), (leader + 1) % 3);
+            let delay_nanos = (30_000, 40_000_000);
+            let link = Link { lost_per_mille: 400, repeated_per_mille: 100, delay_nanos, cut: false };
+            world.network.set_link(world.ids[leader], world.ids[slow], link);
+            let mut written = std::collections::BTreeMap::new();
+            for round in 0..300 {
+                if rng.below(6) == 0 {
+                    let (key, value) = (KEYS[rng.below(6) as usize], round.to_string());
+                    let done = world.put(leader, key, &value, 1_000).await;
+                    assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+                    written.insert(key, (store.hlc().reading(), value));
+                }
+                store.close_past(FIRST_RANGE, store.hlc().reading()).await.expect("it leads");
+                world.sleep(1 + rng.below(10)).await;
+                for (key, (at, value)) in &written {
+                    let has = read(&*world.machines[slow].engine, key).as_ref() == Some(value);
+                    assert!(has || !is_closed(&world, slow, key, *at), "seed {seed}: {key} in round {round}");
+                }
+            }
+            world.calm();
+            world.sleep(1_000).await;
+            // What was missed is told again with the second.
+            let upto = store.hlc().reading();
+            for _ in 0..2 {
+                store.close_past(FIRST_RANGE, upto).await.expect("it leads");
+                world.sleep(100).await;
+            }
+            assert!(KEYS.iter().all(|key| is_closed(&world, slow, key, upto)), "seed {seed}");
+        });
+    }
 }
