@@ -1113,6 +1113,31 @@ fn a_range_of_which_a_part_was_cleared_says_that_the_past_is_gone() {
 
 /// One of them begins far before the key, and others lie in between.
 #[test]
+fn who_writes_in_bulk_is_held_back_where_compactions_fall_behind() {
+    let (mut world, engine) = (World::new(15), Arc::new(cairn_kv::engine::MemEngine::new()));
+    world.engine = engine.clone();
+    let db = world.open(DbConfig::default());
+    let executor = Arc::clone(&world.executor);
+    world.executor.run(async move {
+        let millis = || cairn_kv::seam::Clock::monotonic_nanos(&*executor) / 1_000_000;
+        let mut took = Vec::new();
+        for tables in [20, 70, 120] {
+            engine.fall_behind(tables);
+            let (mut txn, began) = (begin(&db), millis());
+            let row = |at: u32| (format!("table{tables}.{at:04}").into(), Bytes::from(vec![b'v'; 2 << 10]));
+            txn.insert_new((0..1000).map(row).collect()).await.expect("insert");
+            txn.commit().await.expect("commit");
+            took.push(millis() - began);
+            let began = millis();
+            set(&db, &[("small", "write")]).await;
+            assert!(millis() - began < 50, "others are not, with {tables} tables");
+        }
+        // A millisecond for each table beyond twenty, and each command.
+        assert!(took[0] < 50 && took[1] >= took[0] + 50 && took[2] >= took[1] + 50, "{took:?}");
+    });
+}
+
+#[test]
 fn a_split_cuts_the_blocks_of_all_transactions() {
     if support::IS_REMOTE {
         // Only the leaseholder's own gateway lays blocks.

@@ -40,6 +40,8 @@ struct State {
     flushing: Option<Maps>,
     /// Bytes written since the last flush.
     unflushed_bytes: u64,
+    /// What [`MemEngine::fall_behind`] has said.
+    unmerged_tables: u64,
     /// Finished tables; a crash keeps them.
     staged: Arc<Mutex<BTreeMap<String, Table>>>,
 }
@@ -75,6 +77,7 @@ impl MemEngine {
                 flushed: maps,
                 flushing: None,
                 unflushed_bytes: 0,
+                unmerged_tables: 0,
                 staged: Arc::default(),
             }),
             thresholds: SharedThresholds::default(),
@@ -95,6 +98,11 @@ impl MemEngine {
         if let Some(maps) = state.flushing.take() {
             state.flushed = maps;
         }
+    }
+
+    /// Says from now on that so many tables wait to be merged, as an engine does whose compactions are slow.
+    pub fn fall_behind(&self, unmerged_tables: u64) {
+        self.state.write().unmerged_tables = unmerged_tables;
     }
 
     /// Loses what was written after the last flush, as a crash of the process does. A flush under
@@ -317,7 +325,11 @@ impl Engine for MemEngine {
             .flat_map(|cf| state.flushed.get(*cf).iter())
             .map(|(key, value)| (key.len() + value.len()) as u64)
             .sum();
-        EngineStats { memtable_bytes: state.unflushed_bytes, table_bytes, unmerged_tables: 0 }
+        EngineStats {
+            memtable_bytes: state.unflushed_bytes,
+            table_bytes,
+            unmerged_tables: state.unmerged_tables,
+        }
     }
 }
 
