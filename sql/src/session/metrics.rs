@@ -14,13 +14,20 @@ pub struct SqlMetrics {
     pub(super) errors: Counter,
     /// How often transactions were run again after a conflict.
     pub replays: Counter,
+    /// How often statements were run again by themselves.
+    pub reruns: Counter,
 }
 
 impl Default for SqlMetrics {
     fn default() -> SqlMetrics {
         // From 16 µs to half a minute.
         let execution = Histogram::new(exponential_buckets(16e-6, 2.0, 22));
-        SqlMetrics { execution, errors: Counter::default(), replays: Counter::default() }
+        SqlMetrics {
+            execution,
+            errors: Counter::default(),
+            replays: Counter::default(),
+            reruns: Counter::default(),
+        }
     }
 }
 
@@ -32,5 +39,7 @@ impl SqlMetrics {
         registry.register("sql_errors", "Those that ended in an error", self.errors.clone());
         let help = "Transactions run again after a conflict, as often as they were";
         registry.register("sql_replays", help, self.replays.clone());
+        let help = "Statements run again by themselves, as often as they were";
+        registry.register("sql_reruns", help, self.reruns.clone());
     }
 }

@@ -284,6 +284,7 @@ impl Session {
                 });
             }
             tries += 1;
+            self.node.metrics().reruns.inc();
             self.routines.notices.clear();
             self.undo_routines();
             if error.fields().stale {

@@ -563,6 +563,7 @@ impl Session {
             match self.try_schema_change(utility, sink).await {
                 Err(e) if e.fields().retryable && tries < TRIES => {
                     tries += 1;
+                    self.node.metrics().reruns.inc();
                     if self.txn.as_ref().is_some_and(|t| t.is_untouched()) {
                         self.restart_transaction().await;
                     } else {

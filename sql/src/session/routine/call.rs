@@ -412,6 +412,7 @@ impl Session {
                 return Err(error);
             }
             tries += 1;
+            self.node.metrics().reruns.inc();
             self.routines.notices.clear();
             self.undo_routines();
             if error.fields().stale {
