@@ -15,6 +15,7 @@ mod notify;
 mod operators;
 mod plan;
 mod references;
+mod reruns;
 mod serializability;
 mod sink;
 mod spill;
