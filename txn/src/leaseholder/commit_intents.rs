@@ -187,11 +187,13 @@ pub(super) async fn decide(
         local: vec![record.store(identity), marker(identity, commit_ts)],
         ..Effects::default()
     };
-    let decided = match leaseholder.lease() {
-        Ok(lease) => leaseholder.propose(lease, effects, None, &CancelToken::default()).await,
-        Err(error) => Err(error),
+    let decided = async {
+        let never = CancelToken::default();
+        // A pending record may be on its way.
+        leaseholder.unless_over(&never, holder.has_laid()).await?;
+        leaseholder.propose(leaseholder.lease()?, effects, None, &never).await
     };
-    match decided {
+    match decided.await {
         Ok(()) => {
             // Decided and durable.
             leaseholder.committers.note(commit_ts, holder.who.session);

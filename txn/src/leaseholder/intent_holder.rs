@@ -24,7 +24,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
@@ -35,6 +35,7 @@ use tokio::sync::Notify;
 
 use super::admit::behind;
 use super::commit::{KeyWrite, TxnIdentity};
+use super::latch::LatchSet;
 use super::lock_table::Requester;
 use super::read::SeenIntents;
 use super::unresolved::Unresolved;
@@ -112,6 +113,8 @@ struct Written {
     has_record: bool,
     /// Some intents may only lock.
     has_locks: bool,
+    /// The latches of commands that may be on their way to the log.
+    under_way: Vec<Weak<LatchSet>>,
 }
 
 impl IntentHolder {
@@ -202,8 +205,7 @@ impl IntentHolder {
     }
 
     /// Some keys are about to be written. From here on resolution looks there, too: what is dropped while
-    /// it waits may still be written, and the command that resolves it comes behind it in the log. True:
-    /// they are the first, and a record must go with them.
+    /// it waits may still be written ([`IntentHolder::has_laid`]). True: they are the first, and a record must go with them.
     pub fn will_write(&self, writes: &[KeyWrite]) -> bool {
         let [first, ..] = writes else { return false };
         let last = writes.last().expect("not empty");
@@ -280,6 +282,22 @@ impl IntentHolder {
     fn next_block(&self, key: &[u8]) -> Option<Bytes> {
         let from = (std::ops::Bound::Included(key), std::ops::Bound::Unbounded);
         self.blocks.read().range::<[u8], _>(from).next().map(|(first, _)| first.clone())
+    }
+
+    /// A command with intents is about to be proposed, which has these latches until it is applied or never will be.
+    pub fn lays_under(&self, latched: &Arc<LatchSet>) {
+        let under_way = &mut self.written.lock().under_way;
+        under_way.retain(|earlier| earlier.strong_count() > 0);
+        under_way.push(Arc::downgrade(latched));
+    }
+
+    /// Completes when no more of these come into the log. One that nobody waits for may have to wait for its range, or be refused after a
+    /// split: then what ends the transaction could overtake it.
+    pub async fn has_laid(&self) {
+        let under_way: Vec<_> = self.written.lock().under_way.iter().filter_map(Weak::upgrade).collect();
+        for latched in under_way {
+            latched.released().await;
+        }
     }
 
     /// What would have been the first keys was certainly not written: the record goes with the next.

@@ -58,6 +58,9 @@ impl Leaseholder {
         mut last: Option<RawWrite>,
         holder: Option<&IntentHolder>,
     ) -> Result<(), TxnError> {
+        if let Some(holder) = holder {
+            self.unless_over(&CancelToken::default(), holder.has_laid()).await?;
+        }
         let (env, alone) = (self.store.env(), Mutex::<Unresolved>::default());
         let unresolved = holder.map_or(&alone, |holder| &holder.unresolved);
         unresolved.lock().begin(spans);

@@ -152,6 +152,7 @@ impl Leaseholder {
             local: pending.map(|record| record.store(identity)).into_iter().collect(),
             ..Effects::default()
         };
+        holder.lays_under(latch.set());
         self.propose(lease, effects, Some(latch), patience.cancel).await
     }
 }

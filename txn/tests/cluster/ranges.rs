@@ -1,10 +1,12 @@
-//! What commits over several ranges cost.
+//! What commits over several ranges cost, and what they leave behind.
 
 use std::sync::Arc;
 
 use cairn_txn::{Db, DbConfig, TxnOptions};
+use futures_util::FutureExt;
 
-use super::cluster::{Cluster, NODES};
+use super::client::assert_nothing_is_left;
+use super::cluster::{Cluster, NODES, id};
 use super::{bytes, get};
 
 /// Starts the nodes, with a range that begins at `m`; returns the one with the lease.
@@ -92,4 +94,26 @@ fn a_commit_over_two_crews_takes_a_third_entry_where_the_next_one_wants_its_key(
         println!("{entries} entries");
         assert!(entries <= 325, "{entries}");
     });
+}
+
+/// The intents and what removes them both wait for the range, and the log has them in the order in which they wake up.
+#[test]
+fn intents_that_nobody_waits_for_are_laid_before_their_transaction_is_ended() {
+    for seed in 0..8 {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            let (node, db) = up(&cluster).await;
+            let range = db.store().ranges().find(b"m").expect("it has all keys").range;
+            let mut txn = db.begin(TxnOptions::default());
+            txn.read_ts().await.expect("drawn");
+            db.store().cede(range, id((node + 1) % NODES)).await.expect("nobody is behind");
+            // In blocks, or key by key.
+            let prefix = if seed % 2 == 0 { "m/rows/of/one/table/" } else { "m" };
+            let rows = (0..4).map(|number| (bytes(&format!("{prefix}{number}")), bytes("1")));
+            assert!(txn.insert_new(rows.collect()).now_or_never().is_none(), "seed {seed}");
+            drop(txn);
+            cluster.sleep_ms(2_000).await;
+            assert_nothing_is_left(&**db.store().engine(), &db);
+        });
+    }
 }
