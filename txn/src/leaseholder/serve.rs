@@ -642,9 +642,9 @@ impl Leaseholder {
         let identity = TxnIdentity::try_from(&request.identity)?;
         let (isolation, read_ts) = (request.level().into(), Timestamp(request.read_ts));
         let who = step.session.who;
-        if step.session.holder().is_none() && self.holders.find(&identity.txn_id).is_some() {
-            // A late copy of a first step: its transaction has committed under an earlier lease, and is being resolved. Whoever
-            // ended this session would abort what is left of it.
+        if step.session.holder().is_none() && self.has_something_of(&identity)? {
+            // A late copy of a first step: its transaction has committed under an earlier lease, and is being resolved, here or at
+            // other crews. Whoever ended this session would abort what is left of it.
             return Err(changed_leaseholder());
         }
         let holder = step.session.enter(|| self.holders.enter(identity, who));
@@ -666,6 +666,12 @@ impl Leaseholder {
         self.write_intents(request).await?;
         self.release_flushed(who.owner, &mut step.kept.locks, |key| keys.binary_search(key).is_ok());
         Ok(DONE)
+    }
+
+    /// Whether a large transaction has intents here, or its record.
+    fn has_something_of(&self, identity: &TxnIdentity) -> Result<bool, TxnError> {
+        Ok(self.holders.find(&identity.txn_id).is_some()
+            || self.has_key(&identity.anchor) && self.record_of(identity)?.is_some())
     }
 
     async fn take_commit(

@@ -663,3 +663,48 @@ fn intents_that_a_new_leaseholder_finds_have_their_anchor_give_up() {
         assert_eq!((found, get_all_again(&db).await), (vec![None; 3], vec![None; 3]));
     });
 }
+
+/// It would lay its intents once more, and with them a pending record in the place of the one that the other crew has yet to hear of.
+#[test]
+fn a_late_copy_of_a_first_step_takes_no_commit_back() {
+    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1, ..DbConfig::default() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, anchor, other) = (
+            cluster.server_of(b"a", 0).await,
+            cluster.server_of(b"m", 0).await,
+            cluster.server_of(b"t", 0).await,
+        );
+        let db = cluster.db(gateway).expect("it runs");
+        // While it is open, the gateway does not say of later ones that they have ended.
+        let mut older = db.begin(TxnOptions::default());
+        older.get_for_update(b"n").await.expect("free");
+        let mut txn = db.begin(TxnOptions::default());
+        txn.put(bytes("m"), bytes("new")).await.expect("buffered");
+        txn.read_ts().await.expect("drawn");
+        cluster.network.set_link(id(gateway), id(anchor), delayed(1_500));
+        let is_sent_again = async {
+            cluster.sleep_ms(5).await;
+            cluster.network.heal();
+        };
+        futures_util::join!(txn.put(bytes("t"), bytes("new")), is_sent_again).0.expect("the first is laid");
+        for (from, to) in [(anchor, other), (other, anchor)] {
+            cluster.network.set_link(id(from), id(to), Link { cut: true, ..Link::default() });
+        }
+        // It has committed, and its gateway tells nobody.
+        let held = hold(&db, Progress::Decided);
+        tokio::select! {
+            biased;
+            outcome = txn.commit() => panic!("the gateway reaches both: {outcome:?}"),
+            () = held.has_come.notified() => {}
+        }
+        drop(txn);
+        // Another tenure begins on the same node.
+        cluster.split_apart(&bytes("p"), anchor).await;
+        cluster.sleep_ms(2_000).await;
+        older.rollback().await;
+        cluster.sleep_ms(1_000).await;
+        cluster.network.heal();
+        assert_eq!(get_all_again(&db).await, [None, Some(bytes("new")), Some(bytes("new"))]);
+    });
+}
