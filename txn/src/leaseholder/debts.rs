@@ -158,13 +158,13 @@ impl Leaseholder {
         for write in owed.into_iter().filter(|write| self.has_key(&write.key)) {
             let newest = mvcc::get(self.engine(), &write.key, Timestamp::MAX, &mut value)?.ts;
             // Asked after the look (R4).
-            let collected = match self.keys {
-                None => self.store.thresholds(),
-                // Those of other crews do not wait for latches here.
-                Some(_) => thresholds::of_range(
-                    self.engine(),
-                    &ranges.find(&write.key).ok_or_else(changed_leaseholder)?.start,
-                )?,
+            let collected = if self.store.is_alone() {
+                // It may be a stopped store, which has made one range of all.
+                self.store.thresholds()
+            } else {
+                // Those of other crews have not waited for latches here, be it of one that has just joined.
+                let range = ranges.find(&write.key).ok_or_else(changed_leaseholder)?;
+                thresholds::of_range(self.engine(), &range.start)?
             };
             if newest.max(collected.tombstone).max(collected.gc) < Timestamp(write.ts) {
                 unpaid.push(VersionWrite { supersedes: None, ..write });

@@ -106,6 +106,10 @@ pub async fn recover(
         let ignored = committed.map_or(Vec::new(), |record| record.ignored_seqs.clone());
         tracing::info!(spans = unfinished.spans.len(), %commit_ts, "ending an unfinished transaction");
         let txn_id = unfinished.identity.txn_id;
+        // Its record goes with its intents. It has both these and debts where the crew that had the intents has joined.
+        if let Some(record) = committed {
+            pay_owed(leaseholder, record).await?;
+        }
         // Blocks may lie on what is taken up, too.
         let others_need = committed.filter(|record| is_elsewhere(leaseholder, record));
         if !commit_ts.is_zero() && unfinished.is_large() {
@@ -118,11 +122,8 @@ pub async fn recover(
         leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), last, None).await?;
     }
     doubted.into_iter().for_each(|holder| leaseholder.recall_many(holder));
-    let owed = records.values().map(|record| async {
-        leaseholder.pay(leaseholder.unpaid(payable(leaseholder, &record.owed)?)?).await
-    });
     // All at once, as the outage lasts for as long: a key that is still owed was latched, so no two have it.
-    try_join_all(owed).await?;
+    try_join_all(records.values().map(|record| pay_owed(leaseholder, record))).await?;
     // Records whose intents are gone: the stop came between. Or, of staging ones, those have never come.
     let left = read_records(leaseholder)?.into_iter().filter(|((_, txn_id), record)| {
         let goes_on = awaited.contains(txn_id) && record.status() == RecordStatus::Pending;
@@ -141,6 +142,11 @@ pub async fn recover(
     }
     leaseholder.remove_records(removals).await?;
     Ok(going_on)
+}
+
+/// Pays what a record says is owed, unless that is done.
+async fn pay_owed(leaseholder: &Arc<Leaseholder>, record: &TxnRecord) -> Result<(), TxnError> {
+    leaseholder.pay(leaseholder.unpaid(payable(leaseholder, &record.owed)?)?).await
 }
 
 /// Those of some versions that were owed whose keys have no intents. Where a range leads, others were paid. In a stopped follower, whose ranges have come

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_kv::seam::Clock;
+use cairn_kv::engine::Cf;
+use cairn_kv::seam::{Clock, Runtime};
 use cairn_kv::sim::SimRng;
-use cairn_raft::Boundary;
+use cairn_kv::{Timestamp, encoding, local_keys};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_txn::{CancelToken, Db, DbConfig, Faults, LockStrength, Sizing, TxnError, TxnOptions};
+use cairn_raft::{Boundary, Store};
+use cairn_txn::{CancelToken, Db, DbConfig, Faults, LockStrength, Progress, Sizing, TxnError, TxnOptions};
 
 use super::client::{key, seeds};
 use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id, is_retried};
@@ -126,6 +128,95 @@ fn nobody_misses_what_a_crew_that_has_ended_had_acknowledged() {
             assert_eq!(txn.get(b"t").await.expect("readable"), Some(bytes("1")), "seed {seed}");
         });
     }
+}
+
+/// Starts the nodes. One leads the first crew, which is split at `f`, and another one from `m` on, which has a row.
+async fn up_with_two_crews(cluster: &Cluster) -> usize {
+    let node = cluster.up().await;
+    done(cluster, node, |db| async move { db.split(&bytes("f")).await }).await;
+    cluster.split_apart(&bytes("m"), node).await;
+    done(cluster, node, |db| async move { put_again(&db, "z", "1").await }).await;
+    cluster.sleep_ms(100).await;
+    node
+}
+
+/// Has these two become one at this very moment.
+async fn join(store: &Store) {
+    let captain = store.ranges().find(b"m").expect("it is here").range;
+    let lease = store.lease(captain).expect("it leads");
+    store.regroup(vec![captain], lease, FIRST_RANGE).await.expect("it has both leases");
+}
+
+async fn commit(db: Arc<Db>, keys: &[&str]) -> Result<Timestamp, TxnError> {
+    let mut txn = db.begin(TxnOptions::default());
+    for key in keys {
+        txn.put(bytes(key), bytes("1")).await?;
+    }
+    txn.commit().await
+}
+
+fn has_version(store: &Store, key: &[u8]) -> bool {
+    store.engine().get(Cf::Data, key, &mut Vec::new()).expect("readable")
+}
+
+fn has_records(store: &Store) -> bool {
+    let prefix = local_keys::txn_records();
+    let mut records =
+        store.engine().iter(Cf::Local, &prefix, &encoding::prefix_end(&prefix)).expect("readable");
+    records.seek_to_first();
+    records.valid()
+}
+
+#[test]
+fn what_is_owed_is_paid_though_a_crew_that_joins_has_collected_beyond_it() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let node = up_with_two_crews(&cluster).await;
+        let owe_and_join = |db: Arc<Db>| async move {
+            let commit_ts = commit(Arc::clone(&db), &["a", "g"]).await?;
+            db.collect_garbage(&[(bytes("m"), bytes(""))], &CancelToken::default()).await?;
+            assert!(db.store().thresholds().tombstone > commit_ts && !has_version(db.store(), b"g"));
+            join(db.store()).await;
+            Ok::<(), TxnError>(())
+        };
+        done(&cluster, node, owe_and_join).await;
+        cluster.sleep_ms(200).await;
+        assert_eq!(done(&cluster, node, |db| async move { get(&db, "g").await }).await, Some(bytes("1")));
+    });
+}
+
+/// The next leaseholder finds the record beside the intents that the other crew had, and may crash at any moment.
+#[test]
+fn a_record_stays_while_it_owes_though_a_crew_joins_with_its_intents() {
+    let cluster = Cluster::new(1, DbConfig { parallel_commit: false, ..DbConfig::default() });
+    cluster.run(async {
+        let node = up_with_two_crews(&cluster).await;
+        let db = cluster.db(node).expect("it runs");
+        let (store, joins) = (Arc::clone(db.store()), Arc::clone(db.store()));
+        db.on_progress(Box::new(move |progress, _| {
+            if progress == Progress::Settled {
+                let store = Arc::clone(&joins);
+                let behind_decision = async move {
+                    store.env().runtime.sleep(Duration::from_micros(10)).await;
+                    join(&store).await;
+                };
+                joins.env().runtime.spawn("client", Box::pin(behind_decision));
+            }
+            Box::pin(async {})
+        }));
+        let watch = async {
+            let mut has_joined_owing = false;
+            for _ in 0..5_000 {
+                cluster.outside.executor.runtime().sleep(Duration::from_micros(20)).await;
+                let owes = has_version(&store, b"a") && !has_version(&store, b"g");
+                assert!(!owes || has_records(&store), "nothing tells of the rest of the commit");
+                has_joined_owing |= owes && !has_version(&store, b"t") && bounds(&cluster, node).is_empty();
+            }
+            assert!(has_joined_owing);
+        };
+        futures_util::join!(done(&cluster, node, |db| commit(db, &["a", "g", "t"])), watch);
+        assert!(has_version(&store, b"g") && has_version(&store, b"t") && !has_records(&store));
+    });
 }
 
 /// A crew that has come and gone meanwhile knew nothing of the lock.
