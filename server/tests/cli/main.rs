@@ -102,7 +102,14 @@ fn strangers_are_not_let_in_by_accident() {
     let store = root.path().join("s");
     let line = refused(&["--store", store.to_str().unwrap(), "--sql-addr", "0.0.0.0:0"]);
     assert!(line.contains("--sql-addr 0.0.0.0:0 would let anyone") && line.contains("cairn cert"), "{line}");
-    let line = refused(&["--store", store.to_str().unwrap(), "--http-addr", "0.0.0.0:0"]);
+    let line = refused(&[
+        "--store",
+        store.to_str().unwrap(),
+        "--sql-addr",
+        "127.0.0.1:0",
+        "--http-addr",
+        "0.0.0.0:0",
+    ]);
     assert!(line.contains("--http-addr 0.0.0.0:0 would show") && line.contains("--insecure"), "{line}");
     let line = refused(&["--store", store.to_str().unwrap(), "--sql-addr", "nonsense"]);
     assert_eq!(line, "cairn: --sql-addr nonsense is not an address: HOST:PORT is expected");
@@ -205,16 +212,22 @@ fn help_and_version_are_readable() {
 fn debug_refuses_what_is_no_store() {
     let root = tempfile::tempdir().unwrap();
     for command in ["log", "keys", "check", "open"] {
-        let (success, stdout, stderr) = run(&["debug", command, root.path().to_str().unwrap()]);
+        let (success, stdout, stderr) = run_debug(&[command], root.path());
         assert!(!success && stdout.is_empty());
         assert!(stderr.contains("is not a Cairn store"), "{stderr}");
     }
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0, "nothing was created");
 }
 
-/// `cairn debug` with a store: whether all is well, and what it printed.
+/// `cairn debug` with a store. `open` listens before it looks at that, and tests run side by side.
+fn run_debug(args: &[&str], store: &Path) -> (bool, String, String) {
+    let address: &[&str] = if args == ["open"] { &["--sql-addr", "127.0.0.1:0"] } else { &[] };
+    run(&[&["debug"], args, address, &[store.to_str().unwrap()]].concat())
+}
+
+/// The same: whether all is well, and what it printed.
 fn debug(args: &[&str], store: &Path) -> (bool, String) {
-    let (success, stdout, stderr) = run(&[&["debug"], args, &[store.to_str().unwrap()]].concat());
+    let (success, stdout, stderr) = run_debug(args, store);
     (success, stdout + &stderr)
 }
 

@@ -249,7 +249,7 @@ fn a_stopped_store_is_read_without_a_change() {
     psql(node.port, &[], sql);
     let between = rows(node.port, "SELECT now()");
     psql(node.port, &[], "UPDATE t SET v = 'new' WHERE id <= 100; DELETE FROM t WHERE id > 400");
-    let line = run(&["debug", "open", store.to_str().unwrap()]).2;
+    let line = super::run_debug(&["open"], &store).2;
     assert!(line.starts_with("cairn: the store in ") && line.contains(" is in use by process "), "{line}");
     // Their rows are in the store before what the log says of them is.
     let create = "CREATE TABLE many (n int PRIMARY KEY)";

@@ -1,5 +1,8 @@
 //! What every transport promises, on both of them.
 
+#[path = "../node/port.rs"]
+mod port;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -175,9 +178,9 @@ async fn tcp_with_certificates() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_broke_is_opened_again() {
-    let ((first, _), (second, address)) = (listener().await, listener().await);
-    let one = start(me(1), first);
-    let two = start(me(2), second);
+    let address = format!("127.0.0.1:{}", port::free_port());
+    let one = start(me(1), listener().await.0);
+    let two = start(me(2), TcpListener::bind(&address).await.unwrap());
     one.connect(2, &address);
     let frame = Bytes::from_static(b"x");
     until_received(&*one, (2, &*two), Channel::Raft, frame.clone(), &sleep).await;
