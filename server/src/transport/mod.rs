@@ -70,7 +70,8 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_m
 /// a cut link has swallowed ever more seldom, and be late when the link is whole again.
 const PROBE: Duration = Duration::from_millis(300);
 
-/// Who asks for no sign of life for so long is gone.
+/// Who asks for no sign of life for so long is gone; and so is who gives none on a connection for administration, where
+/// nobody repeats what was under way.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// Most connections that have yet to say who they are, with those for signs of life. More are closed at once: they would take memory
@@ -154,8 +155,9 @@ impl TcpTransport {
         let mut servers =
             vec![shared.handle.spawn(listen(Arc::clone(&shared), listener, for_admin, stop.clone()))];
         if let Some(admin) = admin {
-            let mut server =
-                Server::builder().http2_keepalive_interval(Some(PROBE)).http2_keepalive_timeout(Some(PROBE));
+            let mut server = Server::builder()
+                .http2_keepalive_interval(Some(PROBE))
+                .http2_keepalive_timeout(Some(SILENCE));
             let serve = server
                 .add_service(admin)
                 .serve_with_incoming_shutdown(ReceiverStream::new(sockets), stopped(stop));
@@ -419,7 +421,7 @@ pub(crate) async fn dial(links: &Links, address: &str) -> Result<tonic::transpor
         .map_err(|_| Status::invalid_argument(format!("{address} is not an address: HOST:PORT is expected")))?
         .connect_timeout(patience(links).1)
         .http2_keep_alive_interval(PROBE)
-        .keep_alive_timeout(PROBE)
+        .keep_alive_timeout(SILENCE)
         .keep_alive_while_idle(true);
     let (links, address) = (links.clone(), address.to_owned());
     let connector = tower::service_fn(move |_: Uri| {

@@ -488,6 +488,20 @@ fn a_store_of_another_cluster_is_refused() {
     assert!(copy.log().contains("has another directory"), "{}", copy.log());
 }
 
+/// For longer than its peers would.
+#[test]
+fn a_command_waits_for_a_node_that_stands_still() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::launch(&root.path().join("n0"), free_port(), free_port(), &[]);
+    node.serves();
+    node.signal("-STOP");
+    let rpc = node.rpc;
+    let asking = std::thread::spawn(move || ask(rpc, None, &["node", "status"]));
+    std::thread::sleep(Duration::from_millis(800));
+    node.signal("-CONT");
+    assert_eq!(asking.join().unwrap().unwrap().lines().count(), 2);
+}
+
 #[test]
 fn a_demo_is_a_cluster() {
     let mut demo = process::cairn(&["demo", "--nodes", "3"]);
