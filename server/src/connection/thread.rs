@@ -157,7 +157,11 @@ mod tests {
         let statement = || {
             let (at_work, most) = (Arc::clone(&at_work), Arc::clone(&most));
             async move {
-                for _ in 0..20 {
+                for turn in 0..100_000 {
+                    // Until two have met, however late the others begin.
+                    if turn >= 20 && most.load(Ordering::SeqCst) >= 2 {
+                        break;
+                    }
                     take_turns().await;
                     most.fetch_max(at_work.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                     std::thread::sleep(Duration::from_micros(100));

@@ -376,6 +376,7 @@ async fn a_copy_times_out_as_one_statement() {
         (error.code().code(), error.message()),
         ("57014", "canceling statement due to statement timeout")
     );
+    client.batch_execute("RESET statement_timeout").await.unwrap();
     let rows = client.query_one("SELECT count(*) FROM t", &[]).await.unwrap().get::<_, i64>(0);
     assert_eq!(rows, 0);
     node.stop();

@@ -104,6 +104,23 @@ fn sleep(ms: u64) -> Pause {
     Box::pin(tokio::time::sleep(Duration::from_millis(ms)))
 }
 
+/// For what must come about, however slow the machine is.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+async fn until(what: &str, is_so: impl Fn() -> bool) {
+    let comes = async {
+        while !is_so() {
+            sleep(5).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, comes).await.expect(what);
+}
+
+/// Whether it has a peer, and reaches that.
+fn is_reached(transport: &TcpTransport) -> bool {
+    transport.peers().iter().any(|(_, _, is_reached)| *is_reached)
+}
+
 async fn listener() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -262,23 +279,33 @@ async fn a_peer_that_says_nothing_is_given_up() {
     let (peer, address) = listener().await;
     let one = start(me(1), listener().await.0);
     one.connect(2, &address);
-    let is_reached = || one.peers().iter().any(|(_, _, is_reached)| *is_reached);
-    for _ in 0..2 {
-        let mut sockets = Vec::new();
-        for _ in 0..=Channel::ALL.len() {
-            let (mut socket, _) = peer.accept().await.unwrap();
-            socket.read_exact(&mut [0; 8]).await.unwrap();
-            socket.write_all(&[0, 0]).await.unwrap();
-            sockets.push(socket);
+    let (tell, mut unanswered) = tokio::sync::mpsc::unbounded_channel();
+    let taking = tokio::spawn(async move {
+        while let Ok((mut socket, _)) = peer.accept().await {
+            let tell = tell.clone();
+            tokio::spawn(async move {
+                // Magic and version, then who it is.
+                socket.read_exact(&mut [0; 5]).await?;
+                let length = socket.read_u16_le().await?;
+                socket.read_exact(&mut vec![0; length.into()]).await?;
+                socket.write_all(&[0, 0]).await?;
+                // No frames are sent: whatever comes asks for a sign of life.
+                let mut asked = Vec::new();
+                socket.read_to_end(&mut asked).await?;
+                if !asked.is_empty() {
+                    let _ = tell.send(asked.len());
+                }
+                std::io::Result::Ok(())
+            });
         }
-        let becomes = |reached: bool| async move {
-            while is_reached() != reached {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(2), becomes(true)).await.expect("it is reached");
-        tokio::time::timeout(Duration::from_secs(2), becomes(false)).await.expect("it is given up");
+    });
+    for _ in 0..2 {
+        until("it is reached", || is_reached(&one)).await;
+        let asked = tokio::time::timeout(PATIENCE, unanswered.recv()).await.expect("it is given up");
+        assert_eq!(asked, Some(1), "by the first question that it does not answer");
+        until("it is not reached", || !is_reached(&one)).await;
     }
+    taking.abort();
     one.stop().await;
 }
 
@@ -298,12 +325,7 @@ async fn a_peer_that_answers_late_is_reached() {
             });
         }
     });
-    let is_reached = async {
-        while !one.peers().iter().any(|(_, _, is_reached)| *is_reached) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), is_reached).await.expect("it is reached");
+    until("it is reached", || is_reached(&one)).await;
     answering.abort();
     one.stop().await;
 }
@@ -314,14 +336,7 @@ async fn a_peer_whose_store_is_not_open_is_reached() {
     let ((first, _), (second, address)) = (listener().await, listener().await);
     let (one, two) = (start(me(1), first), start(me(2), second));
     one.connect(2, &address);
-    let is_reached =
-        |transport: &TcpTransport| transport.peers().iter().all(|(_, _, is_reached)| *is_reached);
-    for _ in 0..100 {
-        if is_reached(&one) && !two.peers().is_empty() && is_reached(&two) {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("they reach one another", || is_reached(&one) && is_reached(&two)).await;
     for _ in 0..75 {
         assert!(is_reached(&one) && is_reached(&two));
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -278,8 +278,7 @@ fn a_vanished_client_ends_its_statement() {
     // A Terminate that was sent ahead does the same.
     let mut client = Client::connect(server.address);
     client.send(&[message('Q', b"wait\0"), message('X', b"")].concat());
-    server.wait_until("the statement waits", waits(1));
-    server.wait_until("the statement has ended", waits(0));
+    server.wait_until("both statements have ended", |stage| stage.ended.load(Ordering::SeqCst) == 2);
     server.wait_until("both sessions are closed", |stage| stage.closed.load(Ordering::SeqCst) == 2);
 }
 
@@ -300,26 +299,34 @@ fn too_many_connections_are_told_so() {
 }
 
 #[test]
-fn draining_ends_idle_sessions_at_once_and_transactions_in_time() {
+fn draining_ends_idle_sessions_at_once_and_lets_transactions_finish() {
     let mut server = Server::start(100);
     let mut idle = Client::connect(server.address);
     let mut finishing = Client::connect(server.address);
-    let mut waiting = Client::connect(server.address);
     finishing.query("begin");
+    // Far longer than clients wait for an answer.
+    server.stop(Duration::from_secs(3600));
+    assert!(idle.until_ready().contains("C=\"57P01\""));
+    assert!(finishing.query("rows 1").contains("ReadyForQuery T"));
+    assert!(finishing.query("commit").ends_with("ReadyForQuery I\n"));
+    assert!(finishing.until_ready().contains("C=\"57P01\""));
+    server.ended();
+    assert_eq!(server.stage.closed.load(Ordering::SeqCst), 2);
+}
+
+#[test]
+fn draining_ends_transactions_when_their_time_is_up() {
+    let mut server = Server::start(100);
+    let mut waiting = Client::connect(server.address);
     waiting.query("begin");
     waiting.send(&message('Q', b"wait\0"));
     server.wait_until("it waits", |stage| stage.waiting.load(Ordering::SeqCst) == 1);
     let start = Instant::now();
     server.stop(Duration::from_secs(1));
-    assert!(idle.until_ready().contains("C=\"57P01\""));
-    assert!(start.elapsed() < Duration::from_millis(500));
-    assert!(finishing.query("rows 1").contains("ReadyForQuery T"));
-    assert!(finishing.query("commit").ends_with("ReadyForQuery I\n"));
-    assert!(finishing.until_ready().contains("C=\"57P01\""));
     assert!(waiting.until_ready().contains("C=\"57P01\""));
     assert!(start.elapsed() >= Duration::from_secs(1));
     server.ended();
-    assert_eq!(server.stage.closed.load(Ordering::SeqCst), 3);
+    assert_eq!(server.stage.closed.load(Ordering::SeqCst), 1);
 }
 
 #[test]

@@ -18,6 +18,8 @@ use cairn_txn::CancelToken;
 pub struct Stage {
     /// Statements that wait at present.
     pub waiting: AtomicUsize,
+    /// Statements that have waited until they were told to end.
+    pub ended: AtomicUsize,
     /// How often what a commit leaves was to be done.
     pub settled: AtomicUsize,
     /// Sessions closed in good order.
@@ -114,6 +116,7 @@ impl Puppet {
                 self.stage.waiting.fetch_add(1, Ordering::SeqCst);
                 self.cancel.canceled().await;
                 self.stage.waiting.fetch_sub(1, Ordering::SeqCst);
+                self.stage.ended.fetch_add(1, Ordering::SeqCst);
                 let message = "canceling statement due to user request";
                 return Err(SqlError::new(SqlState::QUERY_CANCELED, message));
             }
