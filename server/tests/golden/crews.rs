@@ -67,19 +67,24 @@ async fn lead_apart() -> Demo {
     };
     until(async || all_vote()).await;
     let key = |behind: u32| Bytes::copy_from_slice(&index_prefix(FIRST_USER_OID + behind));
-    until(async || first.split(&key(1_000_000)).await.is_ok()).await;
+    // Again and again: an election may have given it to another one meanwhile.
+    let leads = async |node: usize, captain| {
+        let to = &stores[node];
+        if let Some(from) = stores.iter().find(|from| !Arc::ptr_eq(from, to) && from.lease(captain).is_some())
+        {
+            let _ = from.cede(captain, to.identity().store).await;
+        }
+        to.lease(captain)
+    };
+    until(async || leads(0, FIRST_RANGE).await.is_some() && first.split(&key(1_000_000)).await.is_ok()).await;
     for (number, at) in FIRSTS.into_iter().map(key).enumerate().rev() {
-        until(async || match first.lease(FIRST_RANGE) {
+        until(async || match leads(0, FIRST_RANGE).await {
             Some(lease) => first.split_apart(&at, cairn_raft::Boundary::Asked, lease).await.is_ok(),
             None => false,
         })
         .await;
         let (captain, to) = (first.ranges().find(&at).unwrap().range, (number + 1) % 3);
-        until(async || first.lease(captain).is_some()).await;
-        if to != 0 {
-            until(async || first.cede(captain, stores[to].identity().store).await.is_ok()).await;
-            until(async || stores[to].lease(captain).is_some()).await;
-        }
+        until(async || leads(to, captain).await.is_some()).await;
     }
     until(async || stores.iter().all(|store| store.ranges().captains().len() == FIRSTS.len() + 1)).await;
     demo

@@ -67,7 +67,10 @@ fn answers(script: &Script, address: SocketAddr, protocol: Protocol, is_cairn: b
         let session = session.or_insert_with(|| Session::connect_to(address, "postgres", database));
         session.run(statement, protocol)
     };
-    script.statements.iter().map(answer).collect()
+    let answers = script.statements.iter().map(answer).collect();
+    // Or the next script might meet their temporary tables and locks.
+    sessions.into_values().for_each(Session::end);
+    answers
 }
 
 /// Leaves an empty database, for the next script.
@@ -75,6 +78,7 @@ fn clear(address: SocketAddr) {
     let mut session = Session::connect(address, "postgres");
     let answer = session.query("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
     assert!(answer.contains("CREATE SCHEMA"), "{answer}");
+    session.end();
 }
 
 /// A file's text with the answers put in.

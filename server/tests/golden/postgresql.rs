@@ -50,7 +50,8 @@ impl PostgreSql {
             .arg(&data)
             .args(["-p", &port.to_string(), "-h", "127.0.0.1", "-k"])
             .arg(&directory)
-            .args(["-c", "fsync=off"])
+            // Autovacuum would take locks and change plans at times of its own.
+            .args(["-c", "fsync=off", "-c", "autovacuum=off"])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log.try_clone().unwrap())

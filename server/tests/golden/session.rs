@@ -1,7 +1,7 @@
 //! A session over the wire, and its answers as text.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use crate::fields::Fields;
@@ -42,6 +42,16 @@ impl Session {
         let greeting = session.answer(false);
         assert!(!greeting.contains("ERROR"), "{greeting}");
         session
+    }
+
+    /// Says goodbye, and waits until the server has let go of what the session had: it hangs up last.
+    pub fn end(mut self) {
+        // It may have been ended already.
+        let _ = self.stream.write_all(&message(b'X', &[]));
+        let _ = self.stream.shutdown(Shutdown::Write);
+        if let Err(error) = self.stream.read_to_end(&mut Vec::new()) {
+            assert_eq!(error.kind(), ErrorKind::ConnectionReset, "a session does not end");
+        }
     }
 
     /// Runs one query in the simple protocol.
