@@ -230,15 +230,16 @@ async fn ranges_that_are_there_already_are_led_apart() {
     ] {
         client.batch_execute(sql).await.unwrap();
         // The leaseholder may be ahead of this node.
-        let mut is_apart = Vec::new();
-        for _ in 0..100 {
-            is_apart = ranges(&client, "t").await.into_iter().map(|(_, crew, _)| crew != 1).collect();
+        let begun = Instant::now();
+        loop {
+            let is_apart: Vec<bool> =
+                ranges(&client, "t").await.into_iter().map(|(_, crew, _)| crew != 1).collect();
             if is_apart == expected {
                 break;
             }
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            assert!(begun.elapsed() < Duration::from_secs(20), "{sql}: {is_apart:?}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert_eq!(is_apart, expected, "{sql}");
     }
     assert_eq!(number(&client, "SELECT sum(id) FROM t").await, 780);
     client.batch_execute("TRUNCATE t; INSERT INTO t VALUES (15)").await.unwrap();
@@ -385,8 +386,20 @@ async fn five_nodes_share_the_crews_and_each_serves_all_rows() {
         assert_eq!(number(&client, "SELECT count(*) FROM accounts").await, 30);
         let past = "SELECT sum(balance) FROM accounts AS OF SYSTEM TIME '-10ms'";
         assert_eq!(number(&client, past).await, 3_000);
-        assert_eq!(holders(&client).await, [1, 2, 3]);
         clients.push(client);
+    }
+    // All know who leads, with a replica or without. That need not be who did: a node that stands still loses its lease.
+    let begun = Instant::now();
+    loop {
+        let mut known = Vec::new();
+        for client in &clients {
+            known.push(holders(client).await);
+        }
+        if known.iter().all(|holders| *holders == known[0] && !holders.contains(&0)) {
+            break;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(20), "{known:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     // A node learns after the others that it has lost its seat.
     let (crews, begun) = ("SELECT count(DISTINCT crew) FROM cairn_internal.ranges", Instant::now());

@@ -57,6 +57,11 @@ fn with(rows: &[Row], replica: &str) -> Vec<String> {
     found.map(|row| row.node.clone()).collect()
 }
 
+/// The leaseholder's number, where all is settled.
+fn leader_of(rows: &[Row]) -> String {
+    rows.iter().find(|row| row.lease == "yes").expect("it is settled").node.clone()
+}
+
 fn is_settled(rows: &[Row], replicas: usize) -> bool {
     rows.iter().filter(|row| row.replica == "voter").count() == 3
         && rows.iter().filter(|row| row.replica != "-" && row.behind != "snapshot").count() == replicas
@@ -68,7 +73,7 @@ async fn a_dead_voter_is_replaced_and_comes_back_as_a_spare() {
     let mut cluster = Cluster::start(root.path(), 4);
     let rows = cluster.until(|rows| is_settled(rows, 4));
     let (voters, spare) = (with(&rows, "voter"), with(&rows, "learner"));
-    let leader = cluster.leader();
+    let leader = at(&cluster, &leader_of(&rows));
     let load = Load::begin(&cluster.nodes[leader]).await;
     let (first, second) = (at(&cluster, &voters[0]), at(&cluster, &voters[1]));
     cluster.nodes[first].kill();
@@ -93,7 +98,7 @@ async fn nodes_are_decommissioned_under_load() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(root.path(), 5);
     let rows = cluster.until(|rows| is_settled(rows, 5));
-    let leader = rows.iter().find(|row| row.lease == "yes").expect("it is settled").node.clone();
+    let leader = leader_of(&rows);
     let (voters, spares) = (with(&rows, "voter"), with(&rows, "learner"));
     let stays = at(&cluster, &spares[0]);
     let host = cluster.nodes[stays].rpc_address();
@@ -141,11 +146,10 @@ async fn nodes_are_decommissioned_under_load() {
 async fn a_node_is_drained_and_goes_on_without_clients() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(root.path(), 3);
-    let leader = cluster.leader();
+    let number = &leader_of(&cluster.until(|rows| is_settled(rows, 3)));
+    let leader = at(&cluster, number);
     let load = Load::begin(&cluster.nodes[(leader + 1) % 3]).await;
     let idle = cluster.nodes[leader].connect().await;
-    let rows = cluster.status();
-    let number = &rows.iter().find(|row| row.lease == "yes").expect("it has it").node;
     let host = cluster.nodes[(leader + 2) % 3].rpc_address();
     let (success, said, error) = run(&["node", "drain", "--host", &host, number]);
     assert!(success && said.contains("is drained"), "{said}{error}");

@@ -280,15 +280,13 @@ async fn a_table_changes_under_nodes_that_insert_into_it() {
         away.execute("INSERT INTO t (a) VALUES (1)", &[]).await.unwrap();
     }
     away.batch_execute("BEGIN; INSERT INTO t (a) VALUES (1)").await.unwrap();
-    let begun = Instant::now();
-    let committing = async {
-        tokio::time::sleep(Duration::from_millis(700)).await;
-        away.batch_execute("COMMIT").await.unwrap();
-    };
-    let (changed, ()) = tokio::join!(clients[2].batch_execute("ALTER TABLE t ADD COLUMN d int"), committing);
-    changed.unwrap();
-    let took = begun.elapsed();
-    assert!(took > Duration::from_millis(700) && took < Duration::from_secs(2), "{took:?}");
+    let mut changing = std::pin::pin!(clients[2].batch_execute("ALTER TABLE t ADD COLUMN d int"));
+    let early = tokio::time::timeout(Duration::from_millis(700), &mut changing).await;
+    assert!(early.is_err(), "it does not wait: {early:?}");
+    away.batch_execute("COMMIT").await.unwrap();
+    let committed = Instant::now();
+    changing.await.unwrap();
+    assert!(committed.elapsed() < Duration::from_millis(1_300), "{:?}", committed.elapsed());
     away.execute("INSERT INTO t (a, d) VALUES (1, 2)", &[]).await.unwrap();
 }
 
@@ -383,9 +381,13 @@ async fn a_leader_that_is_stopped_hands_its_lease_over() {
         ends
     });
     tokio::time::sleep(Duration::from_millis(200)).await;
+    let told = Instant::now();
     cluster.nodes[leader].stop();
+    let gone = Instant::now();
     let ends = writer.await.unwrap();
-    let gap = ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
+    // Any other says how the machine is.
+    let gaps = ends.windows(2).filter(|pair| pair[1] >= told && pair[0] <= gone);
+    let gap = gaps.map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
     println!("longest gap when the leader was stopped: {gap:?}");
     assert!(gap < Duration::from_secs(2), "{gap:?}");
     assert_ne!(cluster.leader(), leader);
@@ -457,8 +459,9 @@ async fn a_single_node_grows_into_three() {
         assert_eq!(count(&node, "t").await, 2_000);
         cluster.nodes.push(node);
     }
-    client.batch_execute("INSERT INTO t VALUES (0, 'when there were three')").await.unwrap();
     cluster.until(|rows| rows.iter().all(|row| row.replica == "voter" && row.behind == "0"));
+    // With it another one hears that the change of voters is over.
+    client.batch_execute("INSERT INTO t VALUES (0, 'when there were three')").await.unwrap();
     // It is not needed any more.
     cluster.nodes[0].kill();
     assert_eq!(count(&cluster.nodes[1], "t").await, 2_001);

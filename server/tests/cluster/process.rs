@@ -75,9 +75,15 @@ impl Node {
         node
     }
 
-    /// Starts a node that is told where it is, on ports that are free.
+    /// Starts a node that is told where it is, on ports that are free. Its leases stay where a test puts them, however long that takes.
     pub fn launch_in(store: &Path, locality: &'static str, join: &[u16]) -> Node {
-        Node::launch_with_options(store, free_port(), free_port(), join, &["--locality", locality])
+        Node::launch_with_options(
+            store,
+            free_port(),
+            free_port(),
+            join,
+            &["--locality", locality, "--keep-leases"],
+        )
     }
 
     /// Starts a node with more on its command line.
