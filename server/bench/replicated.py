@@ -40,13 +40,14 @@ TICKS = os.sysconf("SC_CLK_TCK")
 def cpu_seconds(pid):
     """Of a process, its live descendants and those that it has waited for."""
     stats = {}
-    for path in pathlib.Path("/proc").glob("[0-9]*/stat"):
+    # Not by a glob, which fails where a process ends while it looks.
+    for other in filter(str.isdigit, os.listdir("/proc")):
         try:
             # The name, in parentheses, may contain anything.
-            fields = path.read_text().rsplit(")", 1)[1].split()
+            fields = pathlib.Path(f"/proc/{other}/stat").read_bytes().rsplit(b")", 1)[1].split()
         except (FileNotFoundError, ProcessLookupError):
             continue
-        stats[int(path.parent.name)] = (int(fields[1]), sum(map(int, fields[11:13])), sum(map(int, fields[13:15])))
+        stats[int(other)] = (int(fields[1]), sum(map(int, fields[11:13])), sum(map(int, fields[13:15])))
     if pid not in stats:
         sys.exit(f"process {pid} has ended")
     family, ticks = [pid], stats[pid][2]
