@@ -160,7 +160,7 @@ fn lanes(plan: &Plan) -> Vec<Lane> {
 }
 
 async fn set_up(plan: &Plan, lanes: &[Lane], node: SocketAddr) -> Result<(), String> {
-    let mut connection = Connection::open(node).await?;
+    let mut connection = connect(&[node]).await?;
     for lane in lanes {
         lane.set_up(&mut connection).await.map_err(|failure| format!("the probe's tables: {failure}"))?;
     }
