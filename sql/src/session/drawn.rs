@@ -15,7 +15,7 @@ pub enum Origin {
     Random,
     /// The clock.
     Clock,
-    /// A sequence.
+    /// A sequence, by its state: one that the transaction restarts has another in each run, which knows nothing of the last.
     Sequence(Oid),
     /// Nowhere: `pg_sleep` has slept.
     Pause,
@@ -30,6 +30,8 @@ pub struct Drawn {
     now: Vec<Draw>,
     /// The same of when it ran before.
     before: Vec<Draw>,
+    /// So many stay when it starts over: those of the arguments of EXECUTE.
+    marked: usize,
     /// It has done what must not be done twice.
     is_final: bool,
 }
@@ -58,15 +60,20 @@ impl Drawn {
         self.is_final
     }
 
-    /// The statement starts over.
+    /// Here begins what may have to start over.
+    pub fn mark(&mut self) {
+        self.marked = self.now.len();
+    }
+
+    /// It starts over.
     pub fn restart(&mut self) {
-        self.now.clear();
+        self.now.truncate(self.marked);
     }
 
     /// A statement begins that has drawn this when it ran before.
     pub fn begin(&mut self, before: Vec<Draw>) {
         self.now.clear();
-        (self.before, self.is_final) = (before, false);
+        (self.before, self.marked, self.is_final) = (before, 0, false);
     }
 
     /// What the statement has drawn, which is through; `None`: it must not run again.

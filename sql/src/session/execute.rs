@@ -54,6 +54,7 @@ impl Session {
         let arguments = bind_arguments(execute, types, &view, &self.plan_settings())?;
         // The arguments belong to the statement's transaction: `now()` is its start.
         self.ensure_transaction();
+        self.begin_outermost().await;
         let mut tries = 0;
         loop {
             let eval = self.eval_context(Arc::new([]), 0);

@@ -300,7 +300,6 @@ impl Session {
             let mut effects = self.effects.lock();
             effects.drawn.begin(Vec::new());
             effects.began = Some(now);
-            effects.seeded_before = effects.seeded;
         }
         self.statement_time = None;
         self.journal.in_block = self.in_block();
@@ -589,6 +588,8 @@ impl Session {
 
     /// Brings the session back to where its transaction began; false: that has no locks any more.
     async fn begin_again(&mut self, keeps_locks: bool) -> bool {
+        self.effects.lock().begin_again();
+        self.routines.notices.clear();
         let Some(mut txn) = self.txn.take() else { return false };
         self.end_portals();
         self.leave(&txn).await;
@@ -599,7 +600,6 @@ impl Session {
             txn.start_over(self.node.db().begin(txn.options.clone()));
         }
         self.settings.show_modes(txn.modes);
-        self.effects.lock().begin_again();
         self.txn = Some(txn);
         self.heed_settings();
         has_locks

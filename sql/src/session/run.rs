@@ -243,9 +243,7 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<(Option<String>, PortalState)> {
         let mut compiled = self.suited(compiled, prepared, &params);
-        if self.routines.has_kept() || self.effects.lock().uses_advisory {
-            Box::pin(self.begin_outermost()).await;
-        }
+        self.begin_outermost().await;
         let mark = sink.mark();
         let mut tries = 0;
         loop {
@@ -611,16 +609,10 @@ impl Session {
     pub(super) async fn fetch_wanted(&mut self, tries: u32) -> Result<()> {
         let (wanted, uses_advisory) = {
             let mut effects = self.effects.lock();
-            effects.setvals.clear();
-            effects.drawn.restart();
-            effects.settings.clear();
-            effects.warnings.clear();
-            effects.announced.clear();
-            // Inside of a statement it is for the one around to begin anew with the counts that it found.
+            // Inside of a statement it is for the one around to begin anew with what it found.
             let begins_anew = !self.routines.is_inside();
             if begins_anew {
-                effects.objects.lock().go_back();
-                effects.seeded = effects.seeded_before;
+                effects.begin_statement_again();
             }
             let uses_advisory = begins_anew && std::mem::take(&mut effects.uses_advisory);
             (std::mem::take(&mut effects.wanted), uses_advisory)

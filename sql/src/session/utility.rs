@@ -15,7 +15,7 @@ use super::run::{Fetch, read_only};
 use super::settings::flatten;
 use super::statements::Origin;
 use super::transaction::Transaction;
-use super::view::{Effects, View};
+use super::view::View;
 use super::{Event, Firing, Outcome, ResultSink, Session, Severity, SqlNode, Work};
 use crate::ast::{
     AlterAction, AlterWord, ColumnStorage, Constraint, DiscardTarget, EventTriggerStatement, ReindexTarget,
@@ -436,8 +436,8 @@ impl Session {
             DiscardTarget::Plans => "DISCARD PLANS".into(),
             DiscardTarget::Sequences => {
                 let mut effects = self.effects.lock();
-                let Effects { currval, last, before, .. } = &mut *effects;
-                before.get_or_insert((std::mem::take(currval), last.take()));
+                let numbers = effects.change_numbers();
+                (numbers.currval, numbers.last) = (Arc::default(), None);
                 "DISCARD SEQUENCES".into()
             }
             DiscardTarget::Temp => {

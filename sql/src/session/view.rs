@@ -46,10 +46,11 @@ use crate::{Result, SqlError, SqlState};
 pub struct Effects {
     /// How many triggers run inside of others.
     pub trigger_depth: i32,
-    /// `currval` by sequence.
-    pub currval: BTreeMap<Oid, i64>,
-    /// Sequence of the last `nextval`.
-    pub last: Option<Oid>,
+    /// Where it has come to in what it counts.
+    numbers: Numbers,
+    /// The same when the transaction began, and when the outermost statement did, once they have changed it.
+    before_transaction: Option<Numbers>,
+    before_statement: Option<Numbers>,
     /// Sequences of which a value was wanted and none at hand: the session fetches some and runs
     /// the statement again.
     pub wanted: Vec<Oid>,
@@ -68,15 +69,9 @@ pub struct Effects {
     pub announced: Vec<Message>,
     /// What functions have got from outside of the database.
     pub drawn: Drawn,
-    /// What `random()` draws from after `setseed`.
-    pub seeded: Option<Seeded>,
-    /// The same when the statement began, which may have to begin anew.
-    pub seeded_before: Option<Seeded>,
     /// When what the client waits for began, by the clock. The time that functions see may be an earlier one: that of a cursor, or
     /// of a statement that runs again with its transaction.
     pub began: Option<u64>,
-    /// `currval` and `last` as they were when the transaction began, once it has changed them.
-    pub before: Option<(BTreeMap<Oid, i64>, Option<Oid>)>,
     /// The large objects that the transaction has opened.
     pub objects: Arc<Mutex<OpenObjects>>,
     /// What the event trigger is told that runs.
@@ -84,6 +79,19 @@ pub struct Effects {
     /// The query of a materialized view runs, which may be another role's: it must leave nothing in the session that would act
     /// later, with the rights of who has had it run.
     pub is_restricted: bool,
+}
+
+/// What no rollback takes back, and yet what runs again must find as it did before.
+#[derive(Clone, Debug, Default)]
+pub struct Numbers {
+    /// `currval` by sequence.
+    pub currval: Arc<BTreeMap<Oid, i64>>,
+    /// Sequence of the last `nextval`.
+    pub last: Option<Oid>,
+    /// What `random()` draws from after `setseed`.
+    pub seeded: Option<Seeded>,
+    /// Number of the last cursor that a routine has made up a name for.
+    pub cursors: u64,
 }
 
 impl Effects {
@@ -95,19 +103,45 @@ impl Effects {
         }
     }
 
+    /// For who is about to change them.
+    pub fn change_numbers(&mut self) -> &mut Numbers {
+        for before in [&mut self.before_transaction, &mut self.before_statement] {
+            before.get_or_insert_with(|| self.numbers.clone());
+        }
+        &mut self.numbers
+    }
+
     /// A transaction of the session begins.
     pub fn begin(&mut self) {
-        (self.timing, self.before) = (Timing::default(), None);
+        (self.timing, self.before_transaction) = (Timing::default(), None);
         self.drawn.begin(Vec::new());
         *self.objects.lock() = OpenObjects::default();
     }
 
     /// It begins anew.
     pub fn begin_again(&mut self) {
-        if let Some((currval, last)) = self.before.take() {
-            (self.currval, self.last) = (currval, last);
-        }
+        self.before_statement = self.before_transaction.take();
+        self.begin_statement_again();
         self.begin();
+    }
+
+    /// An outermost statement begins.
+    pub fn begin_statement(&mut self) {
+        self.before_statement = None;
+        self.drawn.mark();
+    }
+
+    /// It begins anew: what it has asked for is not done.
+    pub fn begin_statement_again(&mut self) {
+        if let Some(numbers) = self.before_statement.take() {
+            self.numbers = numbers;
+        }
+        self.setvals.clear();
+        self.settings.clear();
+        self.warnings.clear();
+        self.announced.clear();
+        self.drawn.restart();
+        self.objects.lock().go_back();
     }
 }
 
@@ -311,18 +345,12 @@ impl SessionView for View {
     }
 
     fn seeded_random(&self) -> u64 {
-        let rng = &self.node.db().store().env().rng;
-        let mut effects = self.effects.lock();
-        let Effects { drawn, seeded, .. } = &mut *effects;
-        let draw = || Some(seeded.as_mut().map_or_else(|| rng.next_u64(), Seeded::draw));
-        drawn.next(Origin::Random, draw).expect("there are always more")
+        let seeded = self.effects.lock().change_numbers().seeded.as_mut().map(Seeded::draw);
+        seeded.unwrap_or_else(|| self.random())
     }
 
     fn set_seed(&self, seed: f64) -> Result<()> {
-        let mut effects = self.effects.lock();
-        // What is drawn behind it would be remembered, and then be drawn once more.
-        effects.drawn.settle();
-        effects.seeded = Some(Seeded::new(seed));
+        self.effects.lock().change_numbers().seeded = Some(Seeded::new(seed));
         Ok(())
     }
 
@@ -450,19 +478,19 @@ impl SessionView for View {
         }
         self.check_writable("nextval()")?;
         let mut effects = self.effects.lock();
-        let Effects { setvals, drawn, before, currval, last, .. } = &mut *effects;
+        let Effects { setvals, drawn, .. } = &mut *effects;
         let next = match setvals.get_mut(&described.state) {
             Some(state) => Some(state.next(table)?),
             None => {
                 let draw = || self.node.sequences.try_next(described).map(|value| value as u64);
-                drawn.next(Origin::Sequence(sequence), draw).map(|value| value as i64)
+                drawn.next(Origin::Sequence(described.state), draw).map(|value| value as i64)
             }
         };
-        before.get_or_insert_with(|| (currval.clone(), *last));
         match next {
             Some(value) => {
-                effects.currval.insert(sequence, value);
-                effects.last = Some(sequence);
+                let numbers = effects.change_numbers();
+                Arc::make_mut(&mut numbers.currval).insert(sequence, value);
+                numbers.last = Some(sequence);
                 Ok(value)
             }
             None => {
@@ -476,7 +504,7 @@ impl SessionView for View {
 
     fn currval(&self, sequence: Oid) -> Result<i64> {
         self.may(self.sequence(sequence)?.0, Rights::USAGE.and(Rights::SELECT))?;
-        self.effects.lock().currval.get(&sequence).copied().ok_or_else(|| {
+        self.effects.lock().numbers.currval.get(&sequence).copied().ok_or_else(|| {
             let name = self.catalog.get(sequence).map_or(String::new(), |t| t.name.clone());
             SqlError::new(
                 SqlState::OBJECT_NOT_IN_STATE,
@@ -487,7 +515,7 @@ impl SessionView for View {
 
     fn lastval(&self) -> Result<i64> {
         let effects = self.effects.lock();
-        effects.last.and_then(|last| effects.currval.get(&last).copied()).ok_or_else(|| {
+        effects.numbers.last.and_then(|last| effects.numbers.currval.get(&last).copied()).ok_or_else(|| {
             SqlError::new(SqlState::OBJECT_NOT_IN_STATE, "lastval is not yet defined in this session")
         })
     }
@@ -502,7 +530,7 @@ impl SessionView for View {
         effects.drawn.settle();
         effects.setvals.insert(described.state, state);
         if is_called {
-            effects.currval.insert(sequence, value);
+            Arc::make_mut(&mut effects.change_numbers().currval).insert(sequence, value);
         }
         Ok(value)
     }

@@ -109,15 +109,20 @@ impl Session {
         Ok(before)
     }
 
-    /// What routines did before this statement is not for it to undo, if it is an outermost one.
+    /// What functions did before this statement is not for it to undo, if it is an outermost one.
     pub(in crate::session) async fn begin_outermost(&mut self) {
         if self.routines.is_inside() {
             return;
         }
         self.routines.forget_kept();
-        if self.effects.lock().uses_advisory {
+        let uses_advisory = {
+            let mut effects = self.effects.lock();
+            effects.begin_statement();
+            effects.uses_advisory
+        };
+        if uses_advisory {
             // By rows of a cursor or a COPY.
-            self.settle_advisory().await;
+            Box::pin(self.settle_advisory()).await;
         }
     }
 
@@ -384,7 +389,7 @@ impl Session {
     ) -> Result<Option<(Vec<OutputColumn>, Vec<Datum>)>> {
         let is_inside = self.routines.is_inside();
         let is_atomic = is_inside || self.in_block();
-        Box::pin(self.begin_outermost()).await;
+        self.begin_outermost().await;
         let mut tries = 0;
         loop {
             self.ensure_transaction();

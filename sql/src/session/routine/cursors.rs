@@ -33,8 +33,10 @@ impl Session {
             // One that is bound is called like its variable.
             _ if matches!(source, Source::Bound(..)) => bound_name(frame, slot),
             _ => {
-                self.routines.cursors += 1;
-                format!("<unnamed portal {}>", self.routines.cursors)
+                let mut effects = self.effects.lock();
+                let numbers = effects.change_numbers();
+                numbers.cursors += 1;
+                format!("<unnamed portal {}>", numbers.cursors)
             }
         };
         if self.cursors.contains(&name) {

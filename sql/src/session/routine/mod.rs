@@ -60,8 +60,6 @@ pub struct Routines {
     pub in_use: Vec<Arc<TableDesc>>,
     /// Where the queries read whose rows routines are reading.
     views: Vec<Weak<Savepoint>>,
-    /// Number of the last cursor that got its name here.
-    cursors: u64,
 }
 
 /// What routines may change beside rows: a statement that begins anew after a conflict goes back to it.

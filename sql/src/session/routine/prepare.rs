@@ -332,11 +332,6 @@ impl Routines {
         self.environment.as_ref()
     }
 
-    /// Whether a statement has run some since the last one began.
-    pub fn has_kept(&self) -> bool {
-        self.kept.is_some()
-    }
-
     /// Whether they have moved a cursor that is older than the outermost statement, which therefore cannot begin anew.
     pub fn has_fetched(&self) -> bool {
         self.kept.as_ref().is_some_and(|kept| kept.has_fetched)
