@@ -268,8 +268,7 @@ impl Session {
                 }
                 Err(error) => error,
             };
-            let retry = error.fields().retryable && tries < TRIES && !self.cancel.is_canceled();
-            if !retry || self.routines.has_fetched() || self.shows_conflict(&error) || !sink.rewind(mark) {
+            if !self.may_begin_anew(&error, tries) || self.shows_conflict(&error) || !sink.rewind(mark) {
                 Box::pin(self.drop_effects()).await;
                 return Err(match (&compiled.planned, error.state()) {
                     // Else it is a function that may not run, and has said so.
@@ -282,13 +281,7 @@ impl Session {
                 });
             }
             tries += 1;
-            self.node.metrics().reruns.inc();
-            self.routines.notices.clear();
-            self.undo_routines();
-            if error.fields().stale {
-                Box::pin(self.node.catch_up(&self.cancel)).await?;
-            }
-            Box::pin(self.fetch_wanted(tries)).await?;
+            Box::pin(self.undo_statement(&error, tries)).await?;
             let first = self.txn.as_ref().is_some_and(|t| t.is_untouched());
             if first {
                 Box::pin(self.restart_transaction()).await;
@@ -306,6 +299,23 @@ impl Session {
                 Box::pin(self.pause(tries)).await;
             }
         }
+    }
+
+    /// Whether a statement that has run again so often may get past an error by itself. One inside of another never does.
+    pub(super) fn may_begin_anew(&self, error: &SqlError, tries: u32) -> bool {
+        let is_possible = !self.routines.is_inside() && !self.routines.is_final();
+        error.fields().retryable && is_possible && tries < TRIES && !self.cancel.is_canceled()
+    }
+
+    /// It begins anew, for the `tries`th time: the session is as it found it. Its reads and writes are for the caller to take back.
+    pub(super) async fn undo_statement(&mut self, error: &SqlError, tries: u32) -> Result<()> {
+        self.node.metrics().reruns.inc();
+        self.routines.notices.clear();
+        self.undo_routines();
+        if error.fields().stale {
+            self.node.catch_up(&self.cancel).await?;
+        }
+        self.fetch_wanted(tries).await
     }
 
     /// One attempt. Its tables are locked before the transaction knows of the statement: then it `has_begun`.

@@ -277,7 +277,7 @@ impl Session {
     }
 
     /// The open transaction has these modes from now on; its isolation level is as it was.
-    fn enter_modes(&mut self, modes: Modes) {
+    pub(super) fn enter_modes(&mut self, modes: Modes) {
         let Some(txn) = self.txn.as_deref_mut() else { return };
         (txn.modes, txn.options.read_only) = (modes, modes.read_only);
         txn.txn.set_read_only(modes.read_only);
@@ -481,6 +481,8 @@ impl Session {
     pub(super) async fn rollback_to(&mut self, name: &str) -> Result<()> {
         let txn = self.explicit("ROLLBACK TO SAVEPOINT")?;
         let position = find_savepoint(&txn.savepoints, name)?;
+        // It may have schema changes that go now, and that others wait for.
+        self.routines.forget_kept();
         self.go_back_to(position).await
     }
 

@@ -39,7 +39,7 @@ use crate::role::denied;
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
-/// How often a schema change is tried.
+/// How often a schema change is bound again.
 const TRIES: u32 = 20;
 
 impl Session {
@@ -527,7 +527,9 @@ impl Session {
             let utility = utility_of(&compiled).expect("it was one before");
             match self.schema_change(utility, sink).await {
                 // What has changed is locked by now.
-                Err(error) if error.fields().stale && tries < TRIES => tries += 1,
+                Err(error) if error.fields().stale && tries < TRIES && !self.routines.is_final() => {
+                    tries += 1
+                }
                 outcome => return outcome,
             }
             compiled = self.compile_statement(&work.statement, &[], None).await?;
@@ -557,29 +559,30 @@ impl Session {
             return Err(read_only(verb(utility)));
         }
         self.node.catch_up(&self.cancel).await?;
-        let (mut tries, before) = (0, self.present_changes().clone());
+        self.begin_outermost().await;
+        let (mut tries, mark) = (0, sink.mark());
         loop {
-            self.ensure_transaction();
-            match self.try_schema_change(utility, sink).await {
-                Err(e) if e.fields().retryable && tries < TRIES => {
-                    tries += 1;
-                    self.node.metrics().reruns.inc();
-                    if self.txn.as_ref().is_some_and(|t| t.is_untouched()) {
-                        self.restart_transaction().await;
-                    } else {
-                        let txn = self.txn.as_deref_mut().expect("it ran in one");
-                        if txn.txn.restart_statement().await.is_err() {
-                            return Err(e);
-                        }
-                        // What it has changed before it failed, as when CREATE TABLE AS fills the table.
-                        txn.changes.go_back(before.clone());
-                    }
-                }
+            // It may have changed the catalog when it fails, as when CREATE TABLE AS fills the table.
+            self.keep_beginning();
+            let error = match self.try_schema_change(utility, sink).await {
                 Ok(tag) => {
                     self.txn.as_deref_mut().expect("it ran in one").statements += 1;
+                    Box::pin(self.apply_effects()).await?;
                     return Ok(tag);
                 }
-                Err(e) => return Err(e),
+                Err(error) => error,
+            };
+            if !self.may_begin_anew(&error, tries) || !sink.rewind(mark) {
+                Box::pin(self.drop_effects()).await;
+                return Err(error);
+            }
+            tries += 1;
+            Box::pin(self.undo_statement(&error, tries)).await?;
+            let txn = self.txn.as_deref_mut().expect("it ran in one");
+            if txn.is_untouched() {
+                self.restart_transaction().await;
+            } else if txn.txn.restart_statement().await.is_err() {
+                return Err(error);
             }
         }
     }

@@ -19,7 +19,6 @@ use crate::expr::{Called, EvalContext, Program, Scalar};
 use crate::func::{UPDATE_TRIGGER, updated};
 use crate::plan::needs::Needs;
 use crate::plan::{OutputColumn, Utility};
-use crate::session::run::TRIES;
 use crate::session::{ResultSink, Session};
 use crate::types::{Datum, Field, Record, TypeKind};
 use crate::{Result, SqlError, SqlState};
@@ -92,12 +91,8 @@ impl Session {
                 SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded").hint(hint)
             );
         }
+        self.keep_beginning();
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
-        if self.routines.depth == 0 && self.routines.kept.is_none() {
-            let (changes, settings) = (txn.changes.clone(), self.settings.save());
-            self.routines.kept =
-                Some(Box::new(Kept { changes, settings, last_portal: self.last_portal, has_fetched: false }));
-        }
         self.routines.depth += 1;
         let before = Before {
             statements: txn.statements,
@@ -126,18 +121,41 @@ impl Session {
         }
     }
 
-    /// The outermost statement begins anew: what routines did to schema, settings and cursors goes, as their writes do.
-    pub(in crate::session) fn undo_routines(&mut self) {
-        if self.routines.is_inside() {
+    /// Remembers what the outermost statement has found, unless that is known: it is about to change more than rows.
+    pub(in crate::session) fn keep_beginning(&mut self) {
+        if self.routines.is_inside() || self.routines.kept.is_some() {
             return;
         }
+        let txn = self.txn.as_deref().expect("statements run in transactions");
+        self.routines.kept = Some(Box::new(Kept {
+            changes: txn.changes.clone(),
+            settings: self.settings.save(),
+            modes: txn.modes,
+            timing: self.effects.lock().timing.clone(),
+            last_portal: self.last_portal,
+            is_final: false,
+        }));
+    }
+
+    /// A routine does what cannot be undone: neither its statement nor its transaction may run again.
+    pub(super) fn do_for_good(&mut self) {
+        if let Some(kept) = &mut self.routines.kept {
+            kept.is_final = true;
+        }
+        self.effects.lock().drawn.settle();
+    }
+
+    /// The outermost statement begins anew: what routines did to schema, settings and cursors goes, as their writes do.
+    pub(in crate::session) fn undo_routines(&mut self) {
         let Some(kept) = self.routines.kept.take() else { return };
-        let Kept { changes, settings, last_portal, .. } = *kept;
+        let Kept { changes, settings, modes, timing, last_portal, .. } = *kept;
         if let Some(txn) = self.txn.as_deref_mut() {
             txn.changes.go_back(changes);
         }
         self.settings.restore(&settings);
         self.heed_settings();
+        self.enter_modes(modes);
+        self.effects.lock().timing = timing;
         self.cursors.end_after(last_portal);
     }
 
@@ -387,8 +405,7 @@ impl Session {
         params: &Arc<[Datum]>,
         sink: &mut dyn ResultSink,
     ) -> Result<Option<(Vec<OutputColumn>, Vec<Datum>)>> {
-        let is_inside = self.routines.is_inside();
-        let is_atomic = is_inside || self.in_block();
+        let is_atomic = self.routines.is_inside() || self.in_block();
         self.begin_outermost().await;
         let mut tries = 0;
         loop {
@@ -408,22 +425,13 @@ impl Session {
                 Err(error) => error,
             };
             // What it has committed must not be done again.
-            let may_retry = error.fields().retryable
-                && !is_inside
-                && self.routines.ended == ended
-                && !self.routines.has_fetched();
-            if !may_retry || self.shows_conflict(&error) || tries == TRIES || self.cancel.is_canceled() {
+            let may_retry = self.routines.ended == ended && self.may_begin_anew(&error, tries);
+            if !may_retry || self.shows_conflict(&error) {
                 Box::pin(self.drop_effects()).await;
                 return Err(error);
             }
             tries += 1;
-            self.node.metrics().reruns.inc();
-            self.routines.notices.clear();
-            self.undo_routines();
-            if error.fields().stale {
-                Box::pin(self.node.catch_up(&self.cancel)).await?;
-            }
-            Box::pin(self.fetch_wanted(tries)).await?;
+            Box::pin(self.undo_statement(&error, tries)).await?;
             if first {
                 Box::pin(self.restart_transaction()).await;
             } else if Box::pin(self.txn.as_deref_mut().expect("it ran in one").txn.restart_statement())

@@ -72,6 +72,14 @@ impl Session {
         }
     }
 
+    /// A routine moves or closes a cursor. One that is older than the outermost statement stays so.
+    pub(super) fn change_cursor(&mut self, name: &str) {
+        let (number, kept) = (self.cursors.number_of(name), self.routines.kept.as_ref());
+        if number.zip(kept).is_none_or(|(number, kept)| number <= kept.last_portal) {
+            self.do_for_good();
+        }
+    }
+
     /// FETCH and MOVE.
     pub(super) async fn fetch_variable(
         &mut self,
@@ -103,13 +111,7 @@ impl Session {
             Movement::BackwardAll => M::BackwardAll,
         };
         let cursor = Ident { name: self.cursor_name(frame, slot)?, position: 0 };
-        let number = self.cursors.number_of(&cursor.name);
-        if let Some(kept) = &mut self.routines.kept
-            && number.is_none_or(|number| number <= kept.last_portal)
-        {
-            kept.has_fetched = true;
-            self.effects.lock().drawn.settle();
-        }
+        self.change_cursor(&cursor.name);
         let fetch = ast::Fetch { cursor, movement, skip: into.is_none() };
         let work = Work {
             is_simple: false,
@@ -134,6 +136,7 @@ impl Session {
     /// CLOSE.
     pub(super) fn close_variable(&mut self, frame: &Frame, slot: usize) -> Result<()> {
         let name = self.cursor_name(frame, slot)?;
+        self.change_cursor(&name);
         self.cursors.close(Some(&name))
     }
 }

@@ -28,7 +28,8 @@ use crate::plpgsql::Code;
 use crate::types::{Field, Type, TypeKind};
 
 use super::Severity;
-use super::settings::Saved;
+use super::constraints::Timing;
+use super::settings::{Modes, Saved};
 pub use call::{Event, Firing};
 use prepare::Ready;
 pub(super) use statement::Collected;
@@ -48,7 +49,7 @@ pub struct Routines {
     depth: u32,
     /// Of a procedure called by itself: the statement around what it does.
     around: Option<Around>,
-    /// What the outermost statement has found, once it has run a routine.
+    /// What the outermost statement has found, once it has run a routine or is a schema change.
     kept: Option<Box<Kept>>,
     /// How many transactions procedures have ended.
     ended: u64,
@@ -66,10 +67,12 @@ pub struct Routines {
 struct Kept {
     changes: SchemaChanges,
     settings: Saved,
+    modes: Modes,
+    timing: Timing,
     /// Number of the portal or cursor that came last.
     last_portal: u64,
-    /// One of those was moved since, which cannot be undone.
-    has_fetched: bool,
+    /// One of those was moved or closed since, or prepared statements have changed, which cannot be undone.
+    is_final: bool,
 }
 
 /// A type, ordered.

@@ -332,9 +332,9 @@ impl Routines {
         self.environment.as_ref()
     }
 
-    /// Whether they have moved a cursor that is older than the outermost statement, which therefore cannot begin anew.
-    pub fn has_fetched(&self) -> bool {
-        self.kept.as_ref().is_some_and(|kept| kept.has_fetched)
+    /// Whether they have done what cannot be undone, so that the outermost statement cannot begin anew.
+    pub fn is_final(&self) -> bool {
+        self.kept.as_ref().is_some_and(|kept| kept.is_final)
     }
 
     /// Nothing that they have done is to be undone any more: a transaction has ended, or another statement begins.

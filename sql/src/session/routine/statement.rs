@@ -270,6 +270,12 @@ impl Session {
             let message = format!("{what} cannot be executed from a function");
             return Err(SqlError::new(SqlState::ACTIVE_TRANSACTION, message));
         }
+        match utility {
+            U::Fetch(fetch) => self.change_cursor(&fetch.cursor.name),
+            U::Close(Some(cursor)) => self.change_cursor(&cursor.name),
+            U::Close(None) | U::Prepare { .. } | U::Deallocate(_) => self.do_for_good(),
+            _ => {}
+        }
         let work = Work {
             is_simple: false,
             statement: Arc::new(statement.clone()),
