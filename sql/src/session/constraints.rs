@@ -100,7 +100,7 @@ impl Session {
     /// Looks at what was deferred and is not any more, also at what triggers do meanwhile.
     async fn settle_deferred(&mut self) -> Result<()> {
         while self.settle_due().await? {}
-        Ok(())
+        Box::pin(self.apply_effects()).await
     }
 
     /// The same with what is there now; false: that was nothing.

@@ -39,8 +39,10 @@ struct Cursor {
     /// Tells it from other cursors and portals of the session.
     number: u64,
     plan: Arc<QueryPlan>,
-    /// Its execution; absent once the transaction that declared it has committed.
+    /// Its execution; absent once the transaction that declared it commits.
     running: Option<Box<Running>>,
+    /// That commit has succeeded.
+    is_held: bool,
     /// It may go back.
     scrolls: bool,
     rows: Rows,
@@ -118,10 +120,15 @@ impl Cursors {
         self.open.get(name).map(|cursor| (&cursor.plan.columns[..], cursor.formats()))
     }
 
+    /// The transaction has committed: those are held that have kept their rows for it.
+    pub fn commit(&mut self) {
+        self.open.values_mut().for_each(|cursor| cursor.is_held = cursor.running.is_none());
+    }
+
     /// The transaction has ended: what it declared goes, save what is held.
     pub fn end(&mut self) {
         self.loops.clear();
-        self.retain(|cursor| cursor.running.is_none());
+        self.retain(|cursor| cursor.is_held);
     }
 
     /// A cursor's number among the portals.
@@ -131,7 +138,7 @@ impl Cursors {
 
     /// What was declared after portal `number` goes with the savepoint.
     pub fn end_after(&mut self, number: u64) {
-        self.retain(|cursor| cursor.running.is_none() || cursor.number <= number);
+        self.retain(|cursor| cursor.is_held || cursor.number <= number);
     }
 
     /// Whether one declared before portal `number` has locked rows that it has yet to return.
@@ -271,6 +278,7 @@ impl Session {
             number: self.last_portal,
             plan: plan.clone(),
             running: Some(running),
+            is_held: false,
             scrolls,
             rows: match scroll {
                 Some(true) => Rows::all(plan),
@@ -466,27 +474,34 @@ impl Session {
         let names: Vec<String> = names.map(|(name, _)| name.clone()).collect();
         for name in names {
             let mut cursor = self.cursors.open.remove(&name).expect("just seen");
-            if let Kept::Last(last) = &mut cursor.rows.kept {
-                if cursor.scrolls {
-                    cursor.start_over();
-                } else {
-                    let last = last.take();
-                    let before = cursor.rows.before;
-                    cursor.rows = Rows { before, ..Rows::all(&cursor.plan) };
-                    if let (Some(last), Some(txn), Some(running)) =
-                        (last, self.txn.as_deref_mut(), &mut cursor.running)
-                        && let Kept::All(buffer) = &mut cursor.rows.kept
-                    {
-                        let Running { eval, memory, .. } = &mut **running;
-                        buffer.push(last, &txn.context(&self.node, eval, memory, &self.cancel))?;
-                    }
-                }
-            }
-            while cursor.end.is_none() && self.read_on(&mut cursor).await? {}
-            cursor.running = None;
+            let kept = Box::pin(self.keep_rows(&mut cursor)).await;
             self.cursors.open.insert(name, cursor);
+            kept?;
         }
         Ok(())
+    }
+
+    /// Reads a cursor to its end, and keeps what it may still be asked for.
+    async fn keep_rows(&mut self, cursor: &mut Cursor) -> Result<()> {
+        if let Kept::Last(last) = &mut cursor.rows.kept {
+            if cursor.scrolls {
+                cursor.start_over();
+            } else {
+                let last = last.take();
+                let before = cursor.rows.before;
+                cursor.rows = Rows { before, ..Rows::all(&cursor.plan) };
+                if let (Some(last), Some(txn), Some(running)) =
+                    (last, self.txn.as_deref_mut(), &mut cursor.running)
+                    && let Kept::All(buffer) = &mut cursor.rows.kept
+                {
+                    let Running { eval, memory, .. } = &mut **running;
+                    buffer.push(last, &txn.context(&self.node, eval, memory, &self.cancel))?;
+                }
+            }
+        }
+        while cursor.end.is_none() && self.read_on(cursor).await? {}
+        cursor.running = None;
+        self.apply_effects().await
     }
 }
 

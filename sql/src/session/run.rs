@@ -254,10 +254,6 @@ impl Session {
                 Ok(done) => {
                     self.apply_effects().await?;
                     self.tell_notices(sink);
-                    let warnings = std::mem::take(&mut self.effects.lock().warnings);
-                    for warning in &warnings {
-                        self.tell(Severity::Warning, warning, sink);
-                    }
                     if let Some(txn) = &mut self.txn {
                         txn.statements += 1;
                     }
@@ -650,6 +646,8 @@ impl Session {
             if !self.routines.is_inside() {
                 effects.objects.lock().settle();
             }
+            let warnings = std::mem::take(&mut effects.warnings);
+            self.routines.notices.extend(warnings.into_iter().map(|warning| (Severity::Warning, warning)));
             (std::mem::take(&mut effects.settings), std::mem::take(&mut effects.announced))
         };
         self.note_announced(announced)?;

@@ -335,6 +335,9 @@ impl Session {
             self.txn = Some(txn);
             return outcome;
         }
+        if outcome.is_ok() {
+            self.cursors.commit();
+        }
         self.end_portals();
         self.finish_changes(&txn);
         match &outcome {
@@ -421,6 +424,8 @@ impl Session {
 
     /// After an error: an implicit transaction is gone, an explicit one has failed.
     pub(super) async fn fail(&mut self) {
+        // Or the next statement would take them for its own.
+        Box::pin(self.drop_effects()).await;
         let Some(txn) = self.txn.as_deref_mut() else { return };
         if !txn.explicit || txn.is_ending {
             return self.rollback().await;
