@@ -595,8 +595,9 @@ impl Session {
     /// Close of a portal.
     pub fn close_portal(&mut self, name: &str) {
         // A cursor is a portal, too. Where there is neither, nobody minds.
-        if self.portals.remove(name).is_none() {
-            self.cursors.close(Some(name)).ok();
+        if self.portals.remove(name).is_none() && self.cursors.close(Some(name)).is_ok() {
+            // The function that has opened it would do so again.
+            self.journal.give_up();
         }
     }
 

@@ -73,7 +73,7 @@ struct Step {
     time: Option<i64>,
     in_block: bool,
     drawn: Vec<Draw>,
-    /// Whether rows were locked when it had run.
+    /// Whether the client could count on locks when it had run.
     has_locks: bool,
 }
 
@@ -352,7 +352,7 @@ impl Session {
         let goes_on = error.is_none() || txn.savepoint_count() > 0;
         let answer = if txn.explicit { digest(sink, start, error) } else { None };
         let is_known = !txn.explicit || answer.is_some() && txn.changes.is_empty();
-        let has_locks = txn.txn.has_locked_rows();
+        let has_locks = txn.has_promised_locks();
         let drawn = self.effects.lock().drawn.take();
         let journal = &mut self.journal;
         let (Some(act), Some(drawn)) = (act.filter(Act::is_repeatable), drawn) else {
@@ -366,14 +366,19 @@ impl Session {
         journal.steps.push(Step { act, start, end, answer, time, in_block, drawn, has_locks });
     }
 
+    /// Whether the transaction, or the statement that has just failed, has done what must not be done twice.
+    fn is_final(&self) -> bool {
+        let effects = self.effects.lock();
+        self.journal.is_broken || effects.drawn.is_final() || effects.uses_advisory
+    }
+
     fn may_run_again(&self, error: &SqlError, commits: bool) -> bool {
         let journal = &self.journal;
         let repeats = commits || journal.running.as_ref().is_some_and(Act::is_repeatable);
-        let is_final = journal.is_broken || self.effects.lock().drawn.is_final();
         if !is_conflict(error)
             || self.shows_conflict(error)
             || !repeats
-            || is_final
+            || self.is_final()
             || self.cancel.is_canceled()
         {
             return false;
@@ -461,7 +466,8 @@ impl Session {
             match outcome {
                 Err(conflict) if is_conflict(&conflict) => {
                     error = conflict;
-                    if !sink.rewind(from) {
+                    // It may have come further than before, as to a procedure's COMMIT.
+                    if self.is_final() || !sink.rewind(from) {
                         break;
                     }
                 }
@@ -533,7 +539,7 @@ impl Session {
                 }
             }
             step.drawn = self.effects.lock().drawn.take().ok_or(None)?;
-            step.has_locks = self.txn.as_deref().is_some_and(|txn| txn.txn.has_locked_rows());
+            step.has_locks = self.txn.as_deref().is_some_and(|txn| txn.has_promised_locks());
         }
         Ok(())
     }

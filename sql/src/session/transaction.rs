@@ -42,6 +42,8 @@ pub struct Transaction {
     pub(super) statements: u64,
     /// The client has asked for locks, and counts on them. That is no statement: its modes may still be set.
     pub(super) has_asked_for_locks: bool,
+    /// A statement has failed, and it goes on: the error may have told what that one has read.
+    has_told_error: bool,
     /// Relations locked, and how.
     pub(super) locked: Vec<(Oid, LockStrength)>,
     /// Its statement reads without having locked objects, by a plan from this version of the catalog; with the snapshot for
@@ -76,7 +78,12 @@ impl Transaction {
 
     /// Whether nothing has happened in it that a new one in its place would lack.
     pub(super) fn is_untouched(&self) -> bool {
-        self.statements == 0 && !self.has_asked_for_locks
+        self.statements == 0 && !self.has_asked_for_locks && !self.has_told_error
+    }
+
+    /// Whether it has locks that the client may count on.
+    pub(super) fn has_promised_locks(&self) -> bool {
+        self.has_asked_for_locks || self.txn.has_locked_rows()
     }
 
     /// How many savepoints there are.
@@ -170,6 +177,7 @@ impl Session {
             lost: None,
             statements: 0,
             has_asked_for_locks: false,
+            has_told_error: false,
             locked: Vec::new(),
             unlocked: None,
             is_watched: false,
@@ -430,6 +438,7 @@ impl Session {
         if !txn.explicit || txn.is_ending {
             return self.rollback().await;
         }
+        txn.has_told_error = true;
         let had_failed = std::mem::replace(&mut txn.failed, true);
         if had_failed || !txn.savepoints.is_empty() {
             return;

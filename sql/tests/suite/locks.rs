@@ -296,6 +296,71 @@ fn a_first_statement_that_runs_again_keeps_what_came_before_it() {
     });
 }
 
+/// Its error tells of what it has read, as rows would.
+#[test]
+fn a_first_statement_that_has_failed_has_read_all_the_same() {
+    with_nodes(1, |world, nodes| async move {
+        let runtime = Tasks(Arc::clone(&world.executor));
+        let (mut other, mut one) = (session(&nodes[0], 1), session(&nodes[0], 2));
+        sql(&mut other, "CREATE TABLE busy (k bigint PRIMARY KEY, v bigint); INSERT INTO busy VALUES (1, 0)")
+            .await;
+        for level in ["SERIALIZABLE", "REPEATABLE READ"] {
+            sql(&mut other, "UPDATE busy SET v = 0").await;
+            sql(&mut one, &format!("BEGIN ISOLATION LEVEL {level}; SAVEPOINT a")).await;
+            assert!(
+                attempt(&mut one, "SELECT 1 / v FROM busy").await.expect_err("zero").starts_with("22012")
+            );
+            sql(&mut one, "ROLLBACK TO a").await;
+            let lost =
+                against(&mut other, &runtime, &mut one, "UPDATE busy SET v = v + 1 WHERE v >= 0").await;
+            assert!(lost.expect_err("it is not zero any more").starts_with("40001"), "{level}");
+            sql(&mut one, "ROLLBACK").await;
+        }
+    });
+}
+
+#[test]
+fn a_table_that_a_routine_has_locked_is_not_let_go_of_in_silence() {
+    with_nodes(1, |world, nodes| async move {
+        let runtime = Tasks(Arc::clone(&world.executor));
+        let (mut other, mut one) = (session(&nodes[0], 1), session(&nodes[0], 2));
+        sql(&mut other, "CREATE TABLE mine (k bigint); CREATE TABLE theirs (k bigint)").await;
+        sql(&mut one, "BEGIN; DO $$ BEGIN LOCK mine; END $$").await;
+        sql(&mut other, "BEGIN; LOCK theirs").await;
+        let closes_circle = async {
+            runtime.sleep(Duration::from_millis(100)).await;
+            attempt(&mut one, "TABLE theirs").await
+        };
+        let (first, second) = futures_util::join!(attempt(&mut other, "TABLE mine; COMMIT"), closes_circle);
+        assert!(first.and(second).expect_err("one of them has lost its lock").starts_with("40P01"));
+    });
+}
+
+/// The first run ends in a deadlock before the COMMIT, the second one behind it.
+#[test]
+fn what_a_procedure_has_committed_in_its_second_run_is_not_done_in_a_third() {
+    with_nodes(1, |world, nodes| async move {
+        let runtime = Tasks(Arc::clone(&world.executor));
+        let [mut one, mut early, mut late] = [1, 2, 3].map(|id| session(&nodes[0], id));
+        sql(&mut one, "CREATE TABLE a (); CREATE TABLE b (); CREATE TABLE c (); CREATE TABLE d ()").await;
+        let steps = "LOCK a; PERFORM pg_sleep(1); LOCK b; INSERT INTO paid VALUES (1); COMMIT; \
+                     LOCK c; PERFORM pg_sleep(10); LOCK d;";
+        sql(&mut one, "CREATE TABLE paid (v bigint)").await;
+        sql(&mut one, &format!("CREATE PROCEDURE p() LANGUAGE plpgsql AS $$ BEGIN {steps} END $$")).await;
+        sql(&mut early, "BEGIN; LOCK b").await;
+        sql(&mut late, "BEGIN; LOCK d").await;
+        let crosses = async {
+            runtime.sleep(Duration::from_millis(500)).await;
+            sql(&mut early, "LOCK a; COMMIT").await;
+            runtime.sleep(Duration::from_secs(5)).await;
+            sql(&mut late, "LOCK c; COMMIT").await;
+        };
+        let (lost, ()) = futures_util::join!(attempt(&mut one, "CALL p()"), crosses);
+        assert_eq!(sql(&mut one, "SELECT v FROM paid").await, [[1]]);
+        assert!(lost.expect_err("it cannot run again").starts_with("40P01"));
+    });
+}
+
 #[test]
 fn a_conflict_that_changes_an_answer_is_told_with_all_that_is_known() {
     with_nodes(2, |_, nodes| async move {
