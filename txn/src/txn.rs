@@ -320,6 +320,11 @@ impl Txn {
         self.options.read_only = read_only;
     }
 
+    /// For one that has neither read nor written. It keeps what it has locked.
+    pub fn set_isolation(&mut self, isolation: Isolation) {
+        self.options.isolation = isolation;
+    }
+
     /// See [`TxnOptions::is_strict`]; from now on.
     pub fn set_strict(&mut self, is_strict: bool) {
         self.options.is_strict = is_strict;

@@ -275,7 +275,11 @@ impl Session {
         if txn.options.isolation != isolation {
             txn.options.isolation = isolation;
             txn.leaving = leaving_for(&self.node, isolation);
-            txn.start_over(self.node.db().begin(txn.options.clone()));
+            if txn.has_asked_for_locks {
+                txn.txn.set_isolation(isolation);
+            } else {
+                txn.start_over(self.node.db().begin(txn.options.clone()));
+            }
         }
         self.enter_modes(wanted);
         match as_of {

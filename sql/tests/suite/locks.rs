@@ -336,6 +336,28 @@ fn a_table_that_a_routine_has_locked_is_not_let_go_of_in_silence() {
     });
 }
 
+#[test]
+fn a_table_stays_locked_when_the_isolation_level_is_set() {
+    with_nodes(1, |_, nodes| async move {
+        let mut other = session(&nodes[0], 1);
+        sql(&mut other, "CREATE TABLE locked (); CREATE TABLE t (v bigint); INSERT INTO t VALUES (0)").await;
+        for node in &nodes {
+            for (level, sees) in [("READ COMMITTED", 2), ("REPEATABLE READ", 1)] {
+                let mut one = session(node, 2);
+                sql(&mut one, &format!("BEGIN; LOCK locked; SET TRANSACTION ISOLATION LEVEL {level}")).await;
+                sql(&mut other, "UPDATE t SET v = 1").await;
+                assert_eq!(sql(&mut one, "TABLE t").await, [[1]]);
+                sql(&mut other, "UPDATE t SET v = 2").await;
+                assert_eq!(sql(&mut one, "TABLE t").await, [[sees]], "{level}");
+                let refused = attempt(&mut other, "BEGIN; LOCK locked NOWAIT").await;
+                assert!(refused.expect_err("it is locked").starts_with("55P03"));
+                sql(&mut other, "ROLLBACK").await;
+                one.close().await;
+            }
+        }
+    });
+}
+
 /// The first run ends in a deadlock before the COMMIT, the second one behind it.
 #[test]
 fn what_a_procedure_has_committed_in_its_second_run_is_not_done_in_a_third() {
