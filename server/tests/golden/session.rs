@@ -29,7 +29,8 @@ impl Session {
     pub fn connect_to(address: SocketAddr, user: &str, database: &str) -> Session {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        // Only against hanging: with crews a statement of `foreign_key` takes seconds of a processor, which others want, too.
+        stream.set_read_timeout(Some(Duration::from_secs(180))).unwrap();
         let mut body = 196_608_u32.to_be_bytes().to_vec();
         for (name, value) in [("user", user), ("database", database), ("TimeZone", "America/New_York")] {
             body.extend(format!("{name}\0{value}\0").bytes());
