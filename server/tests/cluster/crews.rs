@@ -23,10 +23,14 @@ async fn open_bank(node: &Node) -> Client {
     ] {
         client.batch_execute(sql).await.unwrap();
     }
-    for ((range, ..), node) in ranges(&client, "accounts").await.into_iter().zip(1..) {
-        client.batch_execute(&format!("ALTER RANGE {range} RELOCATE LEASE TO {node}")).await.unwrap();
+    // An election may take one away while the next is given.
+    let begun = Instant::now();
+    while holders(&client).await != [1, 2, 3] {
+        assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", ranges(&client, "accounts").await);
+        for ((range, ..), node) in ranges(&client, "accounts").await.into_iter().zip(1..) {
+            client.batch_execute(&format!("ALTER RANGE {range} RELOCATE LEASE TO {node}")).await.unwrap();
+        }
     }
-    assert_eq!(holders(&client).await, [1, 2, 3]);
     client
 }
 

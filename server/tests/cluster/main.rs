@@ -5,6 +5,7 @@ mod departure;
 mod process;
 mod sizes;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -412,11 +413,15 @@ async fn transactions_of_other_nodes_go_on_when_the_leader_is_stopped() {
     .unwrap();
     let open = idle.transaction().await.unwrap();
     open.execute("UPDATE accounts SET balance = balance + 1 WHERE id = 9", &[]).await.unwrap();
+    let (is_over, turns) = (Arc::new(AtomicBool::new(false)), Arc::new([0; 6].map(AtomicI32::new)));
     let mut clients = Vec::new();
     for number in 0..6_i32 {
+        let (is_over, turns) = (Arc::clone(&is_over), Arc::clone(&turns));
         let mut client = cluster.nodes[others[number as usize % 2]].connect().await;
         clients.push(tokio::spawn(async move {
-            for turn in 0..150_i32 {
+            let done = &turns[number as usize];
+            while !is_over.load(Ordering::SeqCst) {
+                let turn = done.load(Ordering::SeqCst);
                 let txn = client.transaction().await.unwrap();
                 let (first, second) = (turn % 2, 2 + (turn + number) % 5);
                 for id in [first, second] {
@@ -425,20 +430,33 @@ async fn transactions_of_other_nodes_go_on_when_the_leader_is_stopped() {
                 }
                 txn.execute("INSERT INTO log VALUES ($1, $2)", &[&number, &turn]).await.unwrap();
                 txn.commit().await.unwrap();
+                done.fetch_add(1, Ordering::SeqCst);
             }
         }));
     }
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let done = || turns.iter().map(|done| done.load(Ordering::SeqCst));
+    let each_goes_on = async || {
+        let (before, begun): (Vec<i32>, _) = (done().collect(), Instant::now());
+        while done().zip(&before).any(|(now, before)| now < before + 20) {
+            assert!(begun.elapsed() < Duration::from_secs(20), "{turns:?} after {before:?}");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    each_goes_on().await;
     cluster.nodes[leader].stop();
     assert_ne!(cluster.leader(), leader);
     open.execute("UPDATE accounts SET balance = balance + 1 WHERE id = 8", &[]).await.unwrap();
     open.commit().await.unwrap();
+    // No longer: some are at the leaseholder now, and fail if a slow disk costs that its lease.
+    each_goes_on().await;
+    is_over.store(true, Ordering::SeqCst);
     for client in clients {
         client.await.unwrap();
     }
+    let all = i64::from(done().sum::<i32>());
     let row =
         idle.query_one("SELECT sum(balance), (SELECT count(*) FROM log) FROM accounts", &[]).await.unwrap();
-    assert_eq!((row.get::<_, i64>(0), row.get::<_, i64>(1)), (6 * 150 * 2 + 2, 6 * 150));
+    assert_eq!((row.get::<_, i64>(0), row.get::<_, i64>(1)), (all * 2 + 2, all));
 }
 
 /// A node that was alone has company, and keeps its data.
