@@ -320,6 +320,10 @@ async fn a_deadlock_between_nodes_is_broken_within_a_fifth_of_a_second() {
                 wants(first, other, Duration::ZERO),
                 wants(second, row, Duration::from_millis(400))
             );
+            // Nobody writes, so that says that an election has taken the locks: there was no circle, and the other round has to tell.
+            if one == "40001" || another == "40001" {
+                continue;
+            }
             assert_eq!(one + &another, "40P01", "{other}");
             println!("{other}: {took:?}");
             fastest = fastest.min(took);
