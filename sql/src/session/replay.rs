@@ -294,6 +294,7 @@ impl Session {
         if self.txn.is_none() {
             // Of the last transaction nothing may be repeated, however it has ended.
             self.journal.clear();
+            self.effects.lock().end();
         }
         let now = self.node.db().store().env().clock.wall_micros();
         {

@@ -561,6 +561,8 @@ impl Session {
         self.node.catch_up(&self.cancel).await?;
         self.begin_outermost().await;
         let (mut tries, mark) = (0, sink.mark());
+        // One that steps aside has its own, whatever the settings say.
+        let patience = self.txn.as_deref().and_then(|txn| txn.options.lock_timeout);
         loop {
             // It may have changed the catalog when it fails, as when CREATE TABLE AS fills the table.
             self.keep_beginning();
@@ -573,12 +575,17 @@ impl Session {
                 Err(error) => error,
             };
             if !self.may_begin_anew(&error, tries) || !sink.rewind(mark) {
-                Box::pin(self.drop_effects()).await;
+                // Inside of a statement they are that one's, which may go on.
+                if !self.routines.is_inside() {
+                    Box::pin(self.drop_effects()).await;
+                }
                 return Err(error);
             }
             tries += 1;
             Box::pin(self.undo_statement(&error, tries)).await?;
             let txn = self.txn.as_deref_mut().expect("it ran in one");
+            txn.options.lock_timeout = patience;
+            txn.txn.set_lock_timeout(patience);
             if txn.is_untouched() {
                 self.restart_transaction().await;
             } else if txn.txn.restart_statement().await.is_err() {

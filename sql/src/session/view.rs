@@ -118,6 +118,11 @@ impl Effects {
         *self.objects.lock() = OpenObjects::default();
     }
 
+    /// It is over: what it has counted stays, also if the next one begins anew before it has begun.
+    pub fn end(&mut self) {
+        self.before_transaction = None;
+    }
+
     /// It begins anew.
     pub fn begin_again(&mut self) {
         self.before_statement = self.before_transaction.take();
