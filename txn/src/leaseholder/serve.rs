@@ -149,6 +149,15 @@ impl Leaseholder {
             return Ok(self.not_leaseholder(false));
         }
         self.pass(Timestamp(request.now)).await?;
+        if matches!(request.body, Some(Body::WriteIntents(_)))
+            && request.txn.is_some_and(|txn| txn.step == 1)
+            && Timestamp(request.now) < self.lease.start
+        {
+            // Perhaps a late copy, of a transaction that has committed and has nothing left here: the next leaseholder would commit its
+            // intents once more. Who still waits for it learns the time from the answer, and sends it again.
+            self.pass(self.lease.start).await?;
+            return Ok(self.not_leaseholder(false));
+        }
         *is_heard = true;
         let nanos = self.store.env().clock.monotonic_nanos();
         match self.gateways.announce(&request, &self.live, nanos) {

@@ -708,3 +708,44 @@ fn a_late_copy_of_a_first_step_takes_no_commit_back() {
         assert_eq!(get_all_again(&db).await, [None, Some(bytes("new")), Some(bytes("new"))]);
     });
 }
+
+/// It would lay intents that are resolved already, and the next leaseholder would hear from the anchor that they have committed.
+#[test]
+fn a_late_copy_of_a_first_step_is_not_committed_once_more() {
+    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1, ..DbConfig::default() });
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, anchor, other) = (
+            cluster.server_of(b"a", 0).await,
+            cluster.server_of(b"m", 0).await,
+            cluster.server_of(b"t", 0).await,
+        );
+        let db = cluster.db(gateway).expect("it runs");
+        // While it is open, the gateway does not say of later ones that they have ended.
+        let mut older = db.begin(TxnOptions::default());
+        older.get_for_update(b"u").await.expect("free");
+        let mut txn = db.begin(TxnOptions::default());
+        txn.put(bytes("m"), bytes("new")).await.expect("buffered");
+        txn.put(bytes("t"), bytes("new")).await.expect("the first is laid");
+        txn.get(b"v").await.expect("its snapshot can be read there");
+        cluster.network.set_link(id(gateway), id(other), delayed(1_500));
+        let is_sent_again = async {
+            cluster.sleep_ms(5).await;
+            cluster.network.heal();
+        };
+        futures_util::join!(txn.put(bytes("w"), bytes("new")), is_sent_again).0.expect("the second is laid");
+        // So the record stays.
+        for (from, to) in [(anchor, other), (other, anchor)] {
+            cluster.network.set_link(id(from), id(to), Link { cut: true, ..Link::default() });
+        }
+        txn.commit().await.expect("the gateway reaches both");
+        drop(txn);
+        // Another tenure begins on the same node.
+        cluster.split_apart(&bytes("x"), other).await;
+        cluster.sleep_ms(2_000).await;
+        cluster.crash(other);
+        cluster.sleep_ms(2_000).await;
+        older.rollback().await;
+        assert_eq!(get_all_again(&db).await, [None, Some(bytes("new")), Some(bytes("new"))]);
+    });
+}
