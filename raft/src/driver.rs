@@ -711,10 +711,13 @@ impl Core {
                 truncations.points.push((range, index, term));
             }
         }
-        let mut forced = raise_bound || !truncations.is_empty();
+        let truncates = !truncations.is_empty();
+        let mut forced = raise_bound || truncates;
         loop {
             while self.step_ready(inner, forced, &truncations).await? {
                 forced = false;
+                // At once: the next record may begin a segment, whose checkpoint must not bring back what this one has ended.
+                self.forget_truncated(inner, &std::mem::take(&mut truncations))?;
             }
             if self.go_on_merging(inner)? || self.take_early(inner).await? {
                 continue;
@@ -730,12 +733,14 @@ impl Core {
                 Leases::NeedBound | Leases::NoneWanted => break,
             }
         }
-        self.finish_truncation(inner, &truncations).await?;
+        if truncates {
+            self.recycle_segments(inner).await?;
+        }
         while self.change_replicas(inner).await? {
             while self.step_ready(inner, false, &Truncations::default()).await? {}
         }
         self.start_snapshots(inner)?;
-        if !self.touched.is_empty() || !truncations.is_empty() {
+        if !self.touched.is_empty() || truncates {
             self.progress.clear();
         }
         self.touched.retain(|range| {
@@ -1021,16 +1026,12 @@ impl Core {
         record
     }
 
-    /// The truncation points are durable: forgets the entries and recycles the segments.
-    async fn finish_truncation(&mut self, inner: &Inner, truncations: &Truncations) -> Result<()> {
-        if truncations.is_empty() {
-            return Ok(());
-        }
+    /// The truncation points are durable: forgets entries, markers and logs.
+    fn forget_truncated(&mut self, inner: &Inner, truncations: &Truncations) -> Result<()> {
         for (range, number) in &truncations.ended {
             self.end_marker(inner, *range, *number)?;
         }
         for (range, index, _) in &truncations.points {
-            // One that was taken in meanwhile keeps its log until that is flushed.
             if let Some(replica) = self.replicas.get_mut(range) {
                 replica.raw.mut_store().truncate(*index);
             }
@@ -1038,6 +1039,11 @@ impl Core {
         for (range, _) in &truncations.gone {
             self.ended.remove(range);
         }
+        Ok(())
+    }
+
+    /// Recycles the segments that no entry is left in.
+    async fn recycle_segments(&mut self, inner: &Inner) -> Result<()> {
         let logs = self.replicas.values().map(|replica| replica.raw.store());
         let logs = logs.chain(self.ended.values().map(|ended| &ended.log));
         let oldest = logs.filter_map(RangeLog::oldest_segment).min();

@@ -12,10 +12,11 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength};
 use cairn_kv::sim::{self, Stopped};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Faults, ProposeError, StoreConfig, StoreError};
-use futures_util::future::join_all;
+use cairn_raft::{Faults, ProposeError, Store, StoreConfig, StoreError};
+use futures_util::future::{join_all, join4};
 use prost::Message as _;
 
+use support::stall::Stalls;
 use support::{Machine, OpenStore, content, get, put, small, write};
 
 #[test]
@@ -211,6 +212,43 @@ fn lost_over_splits(seed: u64, faults: Faults) -> Option<String> {
 fn a_crash_among_splits_and_merges_loses_nothing_acknowledged() {
     for seed in 0..60 {
         assert_eq!(lost_over_splits(seed, Faults::default()), None, "seed {seed}");
+    }
+}
+
+/// A batch with a truncation and a split writes two records. Behind some number of others the second one begins a segment.
+#[test]
+fn a_segment_that_begins_right_behind_a_truncation_does_not_take_it_back() {
+    for records in 0..32 {
+        let (machine, stalls) = (Machine::new(14), Stalls::default());
+        machine.env.block_on(async {
+            let env = stalls.around(machine.env.seams());
+            let store = Store::open(env, machine.traced_engine(), small()).await.expect("the store opens");
+            let (m, t) = (Bytes::from_static(b"m"), Bytes::from_static(b"t"));
+            store.split(&m).await.expect("split");
+            put(&store, "m", "1").await.expect("applied");
+            store.merge(&m).await.expect("merged");
+            for _ in 0..records {
+                put(&store, "a", "1").await.expect("applied");
+            }
+            // The other two wait for the write's sync.
+            stalls.disk.shut();
+            let goes_on = async {
+                store.env().runtime.sleep(Duration::from_millis(200)).await;
+                stalls.disk.open();
+            };
+            let (written, flushed, split, ()) =
+                join4(put(&store, "a", "2"), store.flush(), store.split(&t), goes_on).await;
+            written.expect("applied");
+            flushed.expect("flushed");
+            split.expect("split");
+        });
+        machine.env.crash();
+        machine.env.block_on(async {
+            let opened = machine.open_with(small()).await;
+            let store = opened.unwrap_or_else(|error| panic!("behind {records} records: {error}"));
+            assert_eq!(get(&store, "a").as_deref(), Some("2"));
+            assert_eq!(get(&store, "m").as_deref(), Some("1"));
+        });
     }
 }
 
