@@ -441,6 +441,10 @@ impl Leaseholder {
             self.keep_locked(holder, prepared.ignored.as_deref().unwrap_or_default(), commit_ts);
         }
         if lays {
+            if staging.is_none() && self.has_key(&prepared.identity.anchor) {
+                // The anchor has come from the crew that is to decide, which cannot any more. This one would ask itself, and wait for ever.
+                return Err(changed_leaseholder());
+            }
             let record = staging.map(|Staging { keys, elsewhere }| {
                 let spans = elsewhere.into_iter().map(|Span { start, end }| RecordSpan { start, end });
                 let own = writes.first().zip(writes.last());

@@ -219,6 +219,40 @@ fn a_record_stays_while_it_owes_though_a_crew_joins_with_its_intents() {
     });
 }
 
+/// Its leaseholder would ask itself how the transaction has ended, and wait for its own part to end.
+#[test]
+fn a_crew_that_gains_the_anchor_before_it_prepares_keeps_no_key_latched() {
+    let cluster = Cluster::new(1, DbConfig { parallel_commit: false, ..DbConfig::default() });
+    cluster.run(async {
+        let first = cluster.up().await;
+        let (other, gateway) = ((first + 1) % NODES, (first + 2) % NODES);
+        let db = cluster.db(first).expect("it runs");
+        db.split(&bytes("x")).await.expect("split");
+        db.store().split_for(&bytes("m"), Boundary::Size).await.expect("split");
+        cluster.split_apart(&bytes("f"), other).await;
+        cluster.sleep_ms(100).await;
+        assert_eq!(bounds(&cluster, gateway), ["f", "m"]);
+        // The first crew prepares the anchor, `n`; the other one is not reached yet.
+        let cut = cairn_kv::sim::Link { cut: true, ..Default::default() };
+        cluster.network.set_link(id(gateway), id(other), cut);
+        let mut commits = Box::pin(commit(cluster.db(gateway).expect("it runs"), &["g", "n"]));
+        tokio::select! {
+            biased;
+            outcome = &mut commits => panic!("it needs both: {outcome:?}"),
+            () = cluster.sleep_ms(30) => {}
+        }
+        cluster.network.heal();
+        lead_apart(&cluster, other, "f", "x").await;
+        assert_eq!(bounds(&cluster, other), ["f", "x"]);
+        commits.await.expect_err("nobody is left to decide");
+        tokio::select! {
+            biased;
+            found = done(&cluster, other, |db| async move { get(&db, "g").await }) => assert_eq!(found, None),
+            () = cluster.sleep_ms(3_000) => panic!("it waits for ever"),
+        }
+    });
+}
+
 /// A crew that has come and gone meanwhile knew nothing of the lock.
 #[test]
 fn no_lock_outlives_a_gain_of_keys() {
