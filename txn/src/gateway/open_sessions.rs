@@ -40,7 +40,7 @@ struct Open {
     gateway: Gateway,
     /// With the last step that was answered.
     txn: TxnRef,
-    /// Under which lease.
+    /// The lease under which the last one was taken.
     lease: u64,
     locks: Vec<OpenLock>,
     bytes: usize,
@@ -188,7 +188,7 @@ impl OpenSessions {
         }
     }
 
-    /// The lease under which the transaction's last step was answered; zero: none was.
+    /// The lease under which the transaction's last step was taken; zero: none was.
     pub fn lease(&self, number: u64) -> u64 {
         self.open.get(&number).map_or(0, |open| open.lease)
     }
@@ -207,7 +207,11 @@ impl OpenSessions {
             self.open.remove(&step.txn.number);
         }
         let Some(open) = self.open.get_mut(&step.txn.number) else { return true };
-        (open.txn.step, open.lease) = (step.txn.step, lease);
+        open.txn.step = step.txn.step;
+        // Who refuses so has not taken the step, and may not have the session: nothing may follow or go on as if it had.
+        if !matches!(outcome, Outcome::NoSession(_) | Outcome::Elsewhere(_)) {
+            open.lease = lease;
+        }
         open.is_bound |= matches!(outcome, Outcome::NoSession(_) | Outcome::GatewayGone(_));
         if open.is_bound || has_failed {
             return true;

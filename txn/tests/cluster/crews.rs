@@ -639,6 +639,39 @@ fn a_refused_try_is_in_no_circle_with_who_has_its_anchor_latched() {
     });
 }
 
+/// Its next steps would be taken by the session that a late copy of its first one begins, which has none of its intents.
+#[test]
+fn a_transaction_whose_session_was_lost_commits_nothing_behind_a_savepoint() {
+    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1, ..DbConfig::default() });
+    cluster.run(async {
+        let first = cluster.up().await;
+        let (other, gateway) = ((first + 1) % NODES, (first + 2) % NODES);
+        let mut txn = cluster.db(gateway).expect("it runs").begin(TxnOptions::default());
+        txn.read_ts().await.expect("drawn");
+        cluster.network.set_link(id(gateway), id(first), delayed(1_500));
+        let is_sent_again = async {
+            cluster.sleep_ms(5).await;
+            cluster.network.heal();
+        };
+        futures_util::join!(txn.get_for_update(b"a"), is_sent_again).0.expect("free");
+        txn.put(bytes("a"), bytes("new")).await.expect("buffered");
+        txn.put(bytes("m"), bytes("new")).await.expect("the first is laid");
+        // It takes no step between two moves.
+        for to in [other, first] {
+            while cluster.server_of(b"a", 1_000).await != to {
+                cluster.cede_key(b"a", to).await;
+                cluster.sleep_ms(5).await;
+            }
+        }
+        let savepoint = txn.savepoint();
+        assert!(is_retried(&txn.put(bytes("t"), bytes("new")).await));
+        txn.rollback_to(savepoint).await.expect("it has locked nothing since");
+        cluster.sleep_ms(2_000).await;
+        let outcome = txn.commit().await;
+        assert!(is_retried(&outcome), "{outcome:?}");
+    });
+}
+
 /// Nobody would raise them to the commit's timestamp, so that the anchor could wait for who waits for them.
 #[test]
 fn intents_that_a_new_leaseholder_finds_have_their_anchor_give_up() {
