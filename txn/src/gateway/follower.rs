@@ -29,6 +29,7 @@ pub fn read_here(store: &Store, look: &Body) -> Result<Option<Outcome>, TxnError
         Body::Points(Points { read_ts, .. }) | Body::Chunk(Chunk { read_ts, .. }) => Timestamp(*read_ts),
         _ => return Ok(None),
     };
+    let ranges = store.ranges();
     let Some(complete) =
         complete(store, look).filter(|complete| complete.iter().all(|(_, c)| read_ts <= c.upto))
     else {
@@ -44,7 +45,10 @@ pub fn read_here(store: &Store, look: &Body) -> Result<Option<Outcome>, TxnError
     if read_ts < threshold {
         return Err(TxnError::SnapshotTooOld { read_ts, threshold });
     }
-    Ok(found.filter(|_| complete.iter().all(|(range, complete)| store.is_still(*range, *complete))))
+    // Keys that were split off meanwhile may have been cleared with their new range.
+    let is_same = Arc::ptr_eq(&ranges, &store.ranges());
+    Ok(found
+        .filter(|_| is_same && complete.iter().all(|(range, complete)| store.is_still(*range, *complete))))
 }
 
 /// What is complete of the ranges that are looked at; `None`: not all of them are here, or complete.
