@@ -149,12 +149,19 @@ impl Leaseholder {
             return Ok(self.not_leaseholder(false));
         }
         self.pass(Timestamp(request.now)).await?;
-        if matches!(request.body, Some(Body::WriteIntents(_)))
+        let leaves_something = match &request.body {
+            Some(Body::WriteIntents(_)) => true,
+            // It names the lease under which it may begin.
+            Some(Body::Commit(_)) => false,
+            // A store that is alone has its next lease only by a restart, and its clock may be far ahead then.
+            _ => self.lease.sequence > 1 && !self.store.is_alone(),
+        };
+        if leaves_something
             && request.txn.is_some_and(|txn| txn.step == 1)
             && Timestamp(request.now) < self.lease.start
         {
-            // Perhaps a late copy, of a transaction that has committed and has nothing left here: the next leaseholder would commit its
-            // intents once more. Who still waits for it learns the time from the answer, and sends it again.
+            // Perhaps a late copy, of a transaction that has ended and has nothing left here: nobody would end its session, and the next
+            // leaseholder would commit its intents once more. Who still waits for it learns the time from the answer, and sends it again.
             self.pass(self.lease.start).await?;
             return Ok(self.not_leaseholder(false));
         }

@@ -782,3 +782,36 @@ fn a_late_copy_of_a_first_step_is_not_committed_once_more() {
         assert_eq!(get_all_again(&db).await, [None, Some(bytes("new")), Some(bytes("new"))]);
     });
 }
+
+/// Nobody would end the session that it begins before all older transactions of its gateway have ended, and those may wait for it.
+#[test]
+fn a_late_copy_of_a_first_step_locks_nothing() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, other) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
+        let db = cluster.db(gateway).expect("it runs");
+        // While it is open, the gateway does not say of later ones that they have ended.
+        let mut older = db.begin(TxnOptions::default());
+        older.get_for_update(b"u").await.expect("free");
+        let mut txn = db.begin(TxnOptions::default());
+        txn.get(b"v").await.expect("its snapshot can be read there");
+        cluster.network.set_link(id(gateway), id(other), delayed(1_500));
+        let is_sent_again = async {
+            cluster.sleep_ms(5).await;
+            cluster.network.heal();
+        };
+        futures_util::join!(txn.get_for_update(b"t"), is_sent_again).0.expect("free");
+        txn.put(bytes("t"), bytes("new")).await.expect("buffered");
+        txn.commit().await.expect("nobody is in its way");
+        drop(txn);
+        // Another tenure begins on the same node.
+        cluster.split_apart(&bytes("x"), other).await;
+        cluster.sleep_ms(2_000).await;
+        let lock_timeout = Some(Duration::from_secs(5));
+        let mut later = db.begin(TxnOptions { lock_timeout, ..TxnOptions::default() });
+        assert_eq!(later.get_for_update(b"t").await.expect("free"), Some(bytes("new")));
+        later.rollback().await;
+        older.rollback().await;
+    });
+}
