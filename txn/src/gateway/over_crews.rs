@@ -203,7 +203,10 @@ impl Crossing {
             asking.db.untried.store(UNTRIED, Ordering::Relaxed);
             self.take_another_identity(asking);
         }
-        let commit_ts = self.prepare(asking, sides).await?;
+        // What foreign keys rest on may be newer than the snapshot, and who has only that chooses no timestamp.
+        let refers = sides.iter().any(|side| !side.earlier_reads.has_no_references());
+        let least = if refers { asking.db.now().await? } else { Timestamp::ZERO };
+        let commit_ts = self.prepare(asking, sides).await?.max(least);
         let commit_ts = commit_ts.max(self.warning.give(asking).await?);
         let is_staged = staging.is_some();
         // All at once: each may wait for one that waits for this transaction elsewhere.

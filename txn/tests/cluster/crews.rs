@@ -815,3 +815,24 @@ fn a_late_copy_of_a_first_step_locks_nothing() {
         older.rollback().await;
     });
 }
+
+/// Else a snapshot in between has the row that refers, without the key that it refers to.
+#[test]
+fn a_commit_lies_above_a_key_that_it_refers_to_where_it_does_not_write() {
+    for gateway in 0..NODES {
+        let cluster = Cluster::new(1, DbConfig::default());
+        cluster.run(async {
+            lead_apart(&cluster).await;
+            cluster.sleep_ms(100).await;
+            let db = cluster.db(gateway).expect("it runs");
+            let mut child = db.begin(TxnOptions::default());
+            child.get_for_update(b"a").await.expect("it is free");
+            let mut parent = db.begin(TxnOptions::default());
+            parent.put(bytes("m"), bytes("1")).await.expect("writable");
+            let parent_ts = parent.commit().await.expect("nobody is in its way");
+            assert_eq!(child.refer_to(&[bytes("m")], Vec::new()).await.expect("readable"), [true]);
+            child.put(bytes("a"), bytes("m")).await.expect("writable");
+            assert!(child.commit().await.expect("nobody is in its way") > parent_ts, "gateway {gateway}");
+        });
+    }
+}
