@@ -489,7 +489,9 @@ impl Replica {
         }
         let of_leader =
             matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot);
-        if of_leader && self.raw.raft.leader_id == sender && self.hears_leader(from, term, terms, now) {
+        // Not what it has said in an earlier term: a late request of its election would then end the promise.
+        let is_present = (self.raw.raft.leader_id, self.raw.raft.term) == (sender, term);
+        if of_leader && is_present && self.hears_leader(from, term, terms, now) {
             self.passed = passed;
         }
         Ok(())
@@ -1257,6 +1259,7 @@ mod tests {
 
     use super::*;
     use crate::command::{ReplicaDescriptor, ReplicaRole, encode_command};
+    use crate::liveness::LivenessConfig;
     use crate::log::Position;
 
     /// A leading replica whose log is only in memory.
@@ -1355,5 +1358,36 @@ mod tests {
         replica.gather(encode_command(1, &effects(1)), effects(1), Reply::new(waiter), true);
         replica.step_gathered();
         assert!(!replica.raw.has_ready(), "nothing may reach raft-rs, which would forward it");
+    }
+
+    #[test]
+    fn late_messages_of_a_leader_that_was_elected_again_end_no_promise() {
+        let replicas = [1, 2, 3]
+            .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
+            .to_vec();
+        let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
+        let (state, log) = (RangeState::default(), RangeLog::new(1, Default::default()));
+        let mut replica = Replica::new(&descriptor, 2, 2, state, log, Faults::default()).expect("starts");
+        let at = |micros: u64| Now {
+            hlc: Timestamp::from_micros(micros),
+            wall_micros: micros,
+            nanos: micros * 1000,
+        };
+        let begin = || Terms::begin(None, LivenessConfig::default(), at(0)).expect("new");
+        let (mut terms, now) = (begin(), at(1_000_000));
+        terms.receive(1, &begin().ask(2, now), now);
+        assert!(terms.is_free(now) && terms.supports(1) == Some(1));
+        for (from, kind, term) in [
+            (1, MessageType::MsgHeartbeat, 3),
+            // Overtaken by that.
+            (1, MessageType::MsgHeartbeat, 2),
+            (1, MessageType::MsgRequestPreVote, 3),
+            (3, MessageType::MsgRequestVote, 4),
+        ] {
+            let message = Message { msg_type: kind as i32, from, to: 2, term, ..Message::default() };
+            let received = Received { from, incarnation: 1, follows_in: 0, passed: 0, message };
+            replica.receive(received, &terms, now).expect("taken");
+        }
+        assert_eq!((replica.raw.raft.term, replica.follows_in(1)), (3, 1), "the first still counts on it");
     }
 }

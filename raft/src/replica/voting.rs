@@ -199,7 +199,9 @@ impl Replica {
 
     /// The epoch in which this replica follows one on `store`, for the messages that go there.
     pub(crate) fn follows_in(&self, store: NodeId) -> u64 {
-        self.voting.following.filter(|leader| leader.store == store).map_or(0, |leader| leader.epoch)
+        // They have its present term, and a promise of an earlier one may end while that lasts.
+        let is_followed = |leader: &Leader| (leader.store, leader.term) == (store, self.raw.raft.term);
+        self.voting.following.filter(is_followed).map_or(0, |leader| leader.epoch)
     }
 
     /// R10: whether no promise forbids to vote for a replica on `store` that stands for `term`.
