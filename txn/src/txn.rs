@@ -1070,7 +1070,11 @@ impl Txn {
             return Box::pin(self.commit_apart()).await;
         }
         if self.buffer.is_empty() {
-            let confirm_at = if self.has_seen_under_locks() { self.read_ts } else { Timestamp::ZERO };
+            // A leaseholder elsewhere answers reads whether or not it still has the locks on their tables.
+            let has_tables =
+                self.participant.is_there() && self.locks.iter().any(|lock| self.db.is_of_catalog(&lock.key));
+            let confirm_at =
+                if has_tables || self.has_seen_under_locks() { self.read_ts } else { Timestamp::ZERO };
             let Parts { participant, asking, locks, .. } = self.parts();
             participant.end(&asking, locks, confirm_at).await?;
             return Ok(self.read_ts);

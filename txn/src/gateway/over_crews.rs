@@ -69,9 +69,10 @@ impl Txn {
         let (asking, sides) = self.sides();
         let has_others = sides.len() > 1;
         for side in sides {
-            // What it has read at others may rest on a table's lock here.
+            // What it has read at others may rest on a table's lock here. One on another node answers reads without its session, too.
+            let is_unsure = has_others || side.participant.is_there();
             let matters =
-                |lock: &HeldLock| lock.seen.is_some() || has_others && asking.db.is_of_catalog(&lock.key);
+                |lock: &HeldLock| lock.seen.is_some() || is_unsure && asking.db.is_of_catalog(&lock.key);
             let has_seen = side.locks.iter().any(matters);
             let confirm_at = if has_seen { read_ts } else { Timestamp::ZERO };
             side.participant.end(&asking, side.locks, confirm_at).await?;

@@ -357,3 +357,38 @@ fn a_schema_change_waits_for_a_dead_leaseholder_less_than_a_second() {
         });
     }
 }
+
+#[test]
+fn who_has_only_read_does_not_commit_without_the_lock_on_his_table() {
+    for is_apart in [false, true] {
+        let cluster = Cluster::new(9, config(Faults::default()));
+        cluster.run(async {
+            let first = cluster.up().await;
+            let (next, gateway) = ((first + 1) % NODES, (first + 2) % NODES);
+            if is_apart {
+                cluster.split_apart(&bytes("m"), first).await;
+            }
+            cluster.sleep_ms(100).await;
+            let mut reader = begin(&cluster.db(gateway).expect("it runs"), 1);
+            lock_at(&mut reader, "m", TABLE, AccessShare).await.expect("free");
+            // The next leaseholder does not hear of its lock.
+            cluster.isolate(gateway);
+            while cluster.server_of(b"m", 3_000).await != next {
+                cluster.cede_key(b"m", next).await;
+                cluster.sleep_ms(5).await;
+            }
+            cluster.sleep_ms(100).await;
+            let db = cluster.db(next).expect("it runs");
+            let mut changes = change(&db, Some(SchemaChange)).await.expect("free");
+            changes.put(bytes("m"), bytes("for the new plan")).await.expect("put");
+            changes.commit().await.expect("commit");
+            cluster.network.heal();
+            cluster.sleep_ms(100).await;
+            let outcome = match reader.get(b"m").await {
+                Ok(_) => reader.commit().await,
+                Err(error) => Err(error),
+            };
+            assert!(matches!(outcome, Err(TxnError::Retry { .. })), "{is_apart}: {outcome:?}");
+        });
+    }
+}
