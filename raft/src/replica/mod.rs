@@ -464,7 +464,7 @@ impl Replica {
                 }
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                if !self.may_vote_for(from, term, &message.context, terms, now) {
+                if !self.may_vote_for(from, &message, terms, now) {
                     return Ok(());
                 }
                 self.hears_candidate(from, &message, terms, now);
@@ -1389,5 +1389,35 @@ mod tests {
             replica.receive(received, &terms, now).expect("taken");
         }
         assert_eq!((replica.raw.raft.term, replica.follows_in(1)), (3, 1), "the first still counts on it");
+    }
+
+    #[test]
+    fn a_voter_that_has_missed_a_leader_is_not_bound_to_the_one_before() {
+        let replicas = [1, 2, 3]
+            .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
+            .to_vec();
+        let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
+        let (state, log) = (RangeState::default(), RangeLog::new(1, Default::default()));
+        let mut replica = Replica::new(&descriptor, 2, 2, state, log, Faults::default()).expect("starts");
+        let at = |micros: u64| Now {
+            hlc: Timestamp::from_micros(micros),
+            wall_micros: micros,
+            nanos: micros * 1000,
+        };
+        let begin = || Terms::begin(None, LivenessConfig::default(), at(0)).expect("new");
+        let (mut terms, now) = (begin(), at(1_000_000));
+        terms.receive(1, &begin().ask(2, now), now);
+        for (from, kind, term, log_term, then) in [
+            (1, MessageType::MsgHeartbeat, 3, 0, (3, 0)),
+            (3, MessageType::MsgRequestVote, 4, 3, (3, 0)),
+            // Somebody has led term 4, and may have taken the first one's vote, whose store stays.
+            (3, MessageType::MsgRequestVote, 5, 4, (5, 3)),
+        ] {
+            let message = Message { msg_type: kind as i32, from, to: 2, term, ..Message::default() };
+            let message = Message { log_term, index: log_term, ..message };
+            let received = Received { from, incarnation: 1, follows_in: 0, passed: 0, message };
+            replica.receive(received, &terms, now).expect("taken");
+            assert_eq!((replica.raw.raft.term, replica.raw.raft.vote), then, "asked for term {term}");
+        }
     }
 }

@@ -204,18 +204,17 @@ impl Replica {
         self.voting.following.filter(is_followed).map_or(0, |leader| leader.epoch)
     }
 
-    /// R10: whether no promise forbids to vote for a replica on `store` that stands for `term`.
-    pub(super) fn may_vote_for(
-        &mut self,
-        store: NodeId,
-        term: u64,
-        context: &[u8],
-        terms: &Terms,
-        now: Now,
-    ) -> bool {
+    /// R10: whether no promise forbids to vote for a replica on `store` that has `asked` for it.
+    pub(super) fn may_vote_for(&mut self, store: NodeId, asked: &Message, terms: &Terms, now: Now) -> bool {
+        let (term, context) = (asked.term, &asked.context[..]);
         // Whoever stands for a later term has ended its own, with all that rested on this promise; its frame
         // has brought its clock. Bound on, this replica would wait for one that may have too little to win.
         if self.voting.following.is_some_and(|leader| leader.store == store && leader.term < term) {
+            self.voting.following = None;
+        }
+        // An entry of a later term tells what its leader would have ([`Replica::hears_leader`]). The one that was
+        // followed may have lost its vote since, and never stand again.
+        if self.voting.following.is_some_and(|leader| leader.term < asked.log_term) {
             self.voting.following = None;
         }
         if self.faults.ignore_promises {
