@@ -102,7 +102,9 @@ async fn may_found(place: &Place, addresses: &[String]) -> Result<(), Status> {
             )));
         }
         if other.is_founding {
-            return Err(Status::unavailable(format!("{address} is about to found the cluster")));
+            return Err(Status::unavailable(format!(
+                "{address} is about to found the cluster, or is starting up"
+            )));
         }
     }
     Ok(())

@@ -133,7 +133,7 @@ pub struct NodeStatus {
     /// The cluster it belongs to; empty: none.
     #[prost(bytes = "bytes", tag = "4")]
     pub cluster: Bytes,
-    /// It is about to found a cluster.
+    /// It is about to found a cluster, or has one and is still opening its store.
     #[prost(bool, tag = "5")]
     pub is_founding: bool,
     /// It serves SQL.

@@ -51,7 +51,8 @@ pub async fn of_this(place: &Place) -> NodeStatus {
         is_live: true,
         token: place.file.token().to_vec().into(),
         cluster: me.map(|me| me.cluster.to_vec().into()).unwrap_or_default(),
-        is_founding: stage == Stage::Founding,
+        // Until its store is open only its file says that it has a cluster.
+        is_founding: stage == Stage::Founding || (me.is_none() && place.file.me().is_some()),
         is_serving: matches!(stage, Stage::Serving(_)),
         has_lease: !captains.is_empty(),
         replicas,
@@ -233,7 +234,30 @@ fn uptime(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::cluster::node_file::NodeFile;
+    use crate::connection::registry::Registry;
+    use crate::node::NodeConfig;
+    use crate::seams::SystemRng;
+    use crate::transport::{Links, Me};
+
+    #[tokio::test]
+    async fn a_member_that_is_started_again_does_not_pass_for_a_node_that_waits() {
+        let root = tempfile::tempdir().unwrap();
+        let started = || {
+            let file = NodeFile::open(root.path()).unwrap();
+            let (clients, config) = (Registry::new(1, Arc::new(SystemRng)), NodeConfig::default());
+            Place::new(file, "a:1".into(), "a:2".into(), Links::default(), clients, &config).0
+        };
+        let waits = |status: NodeStatus| status.cluster.is_empty() && !status.is_founding;
+        let place = started();
+        assert!(waits(of_this(&place).await));
+        place.file.found(Me { cluster: [7; 16], node: 1 }).unwrap();
+        let place = started();
+        assert!(!waits(of_this(&place).await), "another node would found a second cluster");
+    }
 
     #[test]
     fn the_table_shows_who_is_there() {
