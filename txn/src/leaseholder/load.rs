@@ -9,9 +9,10 @@ use cairn_kv::effects::{Effects, LOAD_FORMAT, Load};
 use cairn_kv::engine::{Ascending, Cf, SharedEngine};
 use cairn_kv::seam;
 
-use super::Leaseholder;
+use super::admit::behind;
 use super::last_write::PART_LEN;
 use super::propose::no_timestamp;
+use super::{Leaseholder, Own};
 use crate::{CancelToken, TxnError};
 
 /// What was done for a command that is not applied yet.
@@ -48,6 +49,14 @@ impl Leaseholder {
         let [first, ..] = &firsts[..] else { return Ok(()) };
         self.make_room().await?;
         let lease = self.lease()?;
+        if others && at.is_none() {
+            // Some may have come as a transaction (`Db::load`), which is answered before its versions are in place.
+            let now = self.store.now().await.map_err(no_timestamp)?;
+            let (end, never) = (behind(&last), CancelToken::default());
+            while let Err(obstacle) = self.admit_span(first, &end, (now, Timestamp::ZERO), Own::default()) {
+                self.wait_for(obstacle, now, &never).await?;
+            }
+        }
         if others {
             let mut data = Ascending::new(self.engine(), Cf::Data, first, &last);
             let (mut value, mut taken) = (Vec::new(), None);

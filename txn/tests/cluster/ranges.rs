@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use cairn_txn::{Db, DbConfig, TxnOptions};
+use cairn_kv::effects::Load;
+use cairn_txn::{Db, DbConfig, TxnError, TxnOptions};
 use futures_util::FutureExt;
 
 use super::client::assert_nothing_is_left;
@@ -114,6 +115,34 @@ fn intents_that_nobody_waits_for_are_laid_before_their_transaction_is_ended() {
             drop(txn);
             cluster.sleep_ms(2_000).await;
             assert_nothing_is_left(&**db.store().engine(), &db);
+        });
+    }
+}
+
+/// Loads entries; `others` may be there.
+async fn load(db: &Arc<Db>, keys: &[&str], others: bool) -> Result<(), TxnError> {
+    let mut entries = Vec::new();
+    keys.iter().for_each(|key| Load::pack(&mut entries, key.as_bytes(), b"1"));
+    db.load(entries.into(), others, None).await
+}
+
+/// Entries of two crews go as a transaction, which is answered while they are intents.
+#[test]
+fn a_load_finds_a_key_taken_that_was_just_loaded_over_crews() {
+    for again in ["a", "n"] {
+        let cluster = Cluster::new(4, DbConfig::default());
+        cluster.run(async {
+            let first = cluster.up().await;
+            cluster.split_apart(&bytes("m"), (first + 1) % NODES).await;
+            cluster.sleep_ms(100).await;
+            let node = cluster.server_of(again.as_bytes(), 3_000).await;
+            let db = cluster.db(node).expect("it runs");
+            let loads = async move {
+                load(&db, &["a", "n"], false).await.expect("nothing is there");
+                load(&db, &[again], true).await
+            };
+            let outcome = cluster.on(node, loads).await.expect("it runs");
+            assert!(matches!(outcome, Err(TxnError::Exists { .. })), "{again}: {outcome:?}");
         });
     }
 }
