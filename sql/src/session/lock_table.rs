@@ -42,6 +42,8 @@ impl Session {
             LockStrength::RowExclusive => CHANGES.and(Rights::INSERT),
             _ => CHANGES,
         };
+        // No plan was made that would have missed what another node has just created or granted.
+        self.node.catch_up(&self.cancel).await?;
         for name in &lock.tables {
             let mode = Mode { strength: lock.strength, enough, waits: !lock.nowait, only: name.only };
             self.derived().text.check_schema(name.schema.as_deref())?;
