@@ -38,6 +38,9 @@ pub struct Arguments {
     /// Ranges split and merge by themselves, at tiny sizes, and are merged on request.
     #[arg(long)]
     resize: bool,
+    /// Some frames come seconds late, under other leases.
+    #[arg(long)]
+    stragglers: bool,
     /// What the clients do, one client each, in place of what the seed says.
     #[arg(long = "workload", value_enum, value_delimiter = ',')]
     workloads: Vec<Workload>,
@@ -139,6 +142,7 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
         plant: arguments.plant,
         spares: arguments.spares as usize,
         resizes: arguments.resize,
+        stragglers: arguments.stragglers,
         timeline: arguments.trace.then_some(Timeline::Print),
         ..usual(seed, arguments.nodes as usize)
     };
@@ -198,12 +202,13 @@ fn one_seed(arguments: &Arguments, seed: u64, totals: &Totals) {
         let named = arguments.workloads.iter().filter_map(Workload::to_possible_value);
         let workloads: String = named.map(|name| format!(" --workload {}", name.get_name())).collect();
         text += &format!(
-            "again: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{}{workloads} --trace\n",
+            "again: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{}{}{workloads} --trace\n",
             arguments.nodes,
             arguments.spares,
             arguments.seconds,
             if arguments.apart { " --apart" } else { "" },
             if arguments.resize { " --resize" } else { "" },
+            if arguments.stragglers { " --stragglers" } else { "" },
         );
     }
     print!("{text}");

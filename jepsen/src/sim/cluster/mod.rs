@@ -123,6 +123,8 @@ pub struct Plan {
     pub apart: bool,
     /// Ranges split and merge by themselves, at tiny sizes, and are merged on request.
     pub resizes: bool,
+    /// Some frames come seconds late, under other leases.
+    pub stragglers: bool,
     /// Records of commits go out together with the intents, where they can.
     pub parallel_commit: bool,
     /// Virtual milliseconds of misfortunes.
@@ -153,6 +155,7 @@ impl Plan {
             spares: 0,
             apart: false,
             resizes: false,
+            stragglers: false,
             parallel_commit: true,
             ms: 8_000,
             events: None,
@@ -229,6 +232,9 @@ pub fn run(plan: &Plan) -> Report {
         }
         if plan.resizes {
             events.extend(schedule::draw_merges(plan.seed, nodes, plan.ms));
+        }
+        if plan.stragglers {
+            events.extend(schedule::draw_stragglers(plan.seed, nodes, plan.ms));
         }
         events.sort_by_key(|event| event.at_ms);
         events

@@ -189,6 +189,28 @@ pub fn draw_merges(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
     events
 }
 
+/// Moments in `ms` milliseconds of a cluster of `nodes` at which frames set out that come seconds late, and twice; and leases that move meanwhile.
+pub fn draw_stragglers(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
+    let rng = SimRng::stream(seed, "schedule of stragglers");
+    let any = || rng.below(nodes as u64) as usize;
+    let mut events = Vec::new();
+    let mut at_ms = 200;
+    while at_ms < ms {
+        let node = any();
+        let to = (node + 1 + rng.below(nodes as u64 - 1) as usize) % nodes;
+        // All have come when the misfortunes end.
+        let delay_ms = rng.between(500, 4_000).min(ms - at_ms);
+        let what = Misfortune::Flaky { to, lost: 0, repeated: 1_000, delay_ms };
+        events.push(Event { at_ms, node, what, for_ms: rng.between(2, 30) });
+        if rng.one_in(3) {
+            let (at_ms, what) = (at_ms + rng.below(delay_ms), Misfortune::Lead(rng.below(64)));
+            events.push(Event { at_ms, node: any(), what, for_ms: 0 });
+        }
+        at_ms += rng.between(30, 250);
+    }
+    events
+}
+
 /// Who leaves, for a while or for good, in `ms` milliseconds of a cluster of `nodes` some of which it can spare.
 pub fn draw_departures(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
     let rng = SimRng::stream(seed, "schedule of departures");
