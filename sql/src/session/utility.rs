@@ -976,7 +976,8 @@ impl Session {
             self.commit().await?;
         }
         sink.complete(&format!("COPY {rows}"));
-        self.run_batch(sink).await
+        // Behind an Execute it is for Sync to commit.
+        if self.batch.is_done() { Ok(Outcome::Done) } else { self.run_batch(sink).await }
     }
 }
 

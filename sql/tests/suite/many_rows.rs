@@ -18,6 +18,24 @@ impl Client {
 }
 
 #[test]
+fn a_copy_by_execute_is_committed_with_its_pipeline() {
+    with_node(1, |_, node| async move {
+        let (mut client, mut sink) = (Client::new(&node, 1), Texts::default());
+        client.sql("CREATE TABLE t (n int)").await;
+        for (fails, count) in [(true, "0"), (false, "1")] {
+            client.0.parse("", "COPY t FROM STDIN", &[]).await.expect("parsed");
+            client.0.bind("", "", &[], &[], &[]).await.expect("bound");
+            client.0.execute("", 0, &mut sink).await.expect("begun");
+            client.0.copy_data(b"1\n").await.expect("a row");
+            client.0.copy_done(&mut sink).await.expect("copied");
+            client.0.sync(fails, &mut sink).await.expect("ended");
+            assert_eq!(client.sql("SELECT count(*) FROM t").await, [count]);
+        }
+        client.0.close().await;
+    });
+}
+
+#[test]
 fn helpers_read_each_row_once_and_in_order() {
     for (seed, keys) in
         ["g", "g * 1000", "-g", "g % 7 * 100000 + g", "(g::bigint * g * 1000003)"].into_iter().enumerate()
