@@ -82,7 +82,7 @@ impl Session {
             // The ends of each transaction need not make room for these.
             _ => Box::pin(self.carry_out_other(utility, &compiled, work, sink)).await?,
         };
-        if last && self.txn.as_ref().is_some_and(|t| !t.explicit) {
+        if (last || commits_at_once(utility)) && self.txn.as_ref().is_some_and(|t| !t.explicit) {
             self.try_commit(false).await?;
         }
         self.tell_notices(sink);
@@ -978,6 +978,15 @@ impl Session {
         sink.complete(&format!("COPY {rows}"));
         // Behind an Execute it is for Sync to commit.
         if self.batch.is_done() { Ok(Outcome::Done) } else { self.run_batch(sink).await }
+    }
+}
+
+/// Whether a statement that has to stand alone does not wait for Sync to commit it.
+fn commits_at_once(utility: &Utility) -> bool {
+    match utility {
+        Utility::CreateDatabase(_) | Utility::DropDatabase(_) | Utility::Discard(DiscardTarget::All) => true,
+        Utility::Reindex(reindex) => reindex.concurrently,
+        _ => false,
     }
 }
 
