@@ -484,6 +484,9 @@ impl Session {
         }
         let parsed = parse::parse_in(&self.database.name, sql)?;
         if parsed.is_empty() {
+            if self.txn.as_ref().is_some_and(|t| !t.explicit) {
+                Box::pin(self.on_sync(false, sink)).await?;
+            }
             sink.empty_query();
             return Ok(Outcome::Done);
         }

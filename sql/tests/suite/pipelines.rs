@@ -38,3 +38,16 @@ fn what_stands_alone_is_not_taken_back_with_its_pipeline() {
         client.0.close().await;
     });
 }
+
+#[test]
+fn an_empty_query_commits_a_pipeline_without_sync() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE TABLE t (n int)").await;
+        send(&mut client, "INSERT INTO t VALUES (1)").await;
+        client.sql(";").await;
+        fail(&mut client).await;
+        assert_eq!(client.sql("SELECT count(*) FROM t").await, ["1"]);
+        client.0.close().await;
+    });
+}
