@@ -20,7 +20,7 @@ pub struct Batch {
     /// All of it.
     pub text: Arc<str>,
     /// It has more than one statement.
-    is_several: bool,
+    pub is_several: bool,
     /// Statements to come, with their places in the string.
     pending: VecDeque<(Arc<Statement>, Range<usize>)>,
 }

@@ -249,7 +249,10 @@ impl Session {
                 if name.is_none() { "CLOSE CURSOR ALL".into() } else { "CLOSE CURSOR".into() }
             }
             Utility::Do(_) | Utility::Call { .. } => {
-                if let Some((columns, row)) = self.run_procedure(utility, &work.params, sink).await? {
+                let is_among = simple && self.batch.is_several;
+                if let Some((columns, row)) =
+                    self.run_procedure(utility, &work.params, is_among, sink).await?
+                {
                     if simple {
                         sink.row_description(&columns, &[]);
                     }

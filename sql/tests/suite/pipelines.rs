@@ -51,3 +51,20 @@ fn an_empty_query_commits_a_pipeline_without_sync() {
         client.0.close().await;
     });
 }
+
+#[test]
+fn a_procedure_commits_behind_others_of_a_pipeline() {
+    const BLOCK: &str = "DO $$BEGIN INSERT INTO t VALUES (2); COMMIT; INSERT INTO t VALUES (3); END$$";
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE TABLE t (n int)").await;
+        send(&mut client, "INSERT INTO t VALUES (1)").await;
+        send(&mut client, BLOCK).await;
+        fail(&mut client).await;
+        // A string of several statements is a block.
+        let several = format!("INSERT INTO t VALUES (4); {BLOCK}");
+        assert!(client.run(&several).await.is_err());
+        assert_eq!(client.sql("SELECT n FROM t ORDER BY n").await, ["1", "2"]);
+        client.0.close().await;
+    });
+}

@@ -398,14 +398,17 @@ impl Session {
         })
     }
 
-    /// DO and CALL: returns what a procedure gives.
+    /// DO and CALL: returns what a procedure gives. `is_among`: it is one of several statements of a query string.
     pub(in crate::session) async fn run_procedure(
         &mut self,
         utility: &Utility,
         params: &Arc<[Datum]>,
+        is_among: bool,
         sink: &mut dyn ResultSink,
     ) -> Result<Option<(Vec<OutputColumn>, Vec<Datum>)>> {
-        let is_atomic = self.routines.is_inside() || self.in_block();
+        // A pipeline is no block: a procedure's COMMIT ends what came before it, too.
+        let is_explicit = self.txn.as_ref().is_some_and(|txn| txn.explicit);
+        let is_atomic = self.routines.is_inside() || is_explicit || is_among;
         self.begin_outermost().await;
         let mut tries = 0;
         loop {
