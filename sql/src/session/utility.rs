@@ -57,10 +57,17 @@ impl Session {
     }
 
     async fn carry_out(&mut self, work: Work, sink: &mut dyn ResultSink, last: bool) -> Result<Outcome> {
-        let compiled = match &work.compiled {
+        let mut compiled = match &work.compiled {
             Some(compiled) => compiled.clone(),
             None => Box::pin(self.compile_statement(&work.statement, &[], None)).await?,
         };
+        if self.asks_for_catalog(&compiled) {
+            Box::pin(self.node.catch_up(&self.cancel)).await?;
+            if compiled.version != self.derived().version {
+                let types = compiled.parameter_types().to_vec();
+                compiled = Box::pin(self.compile_as_told(&work.statement, &types)).await?;
+            }
+        }
         let utility =
             utility_of(&compiled).ok_or_else(|| SqlError::new(SqlState::INTERNAL, "not a utility"))?;
         let (text, began) = (work.text.clone(), self.nanos());
@@ -93,6 +100,27 @@ impl Session {
         }
         sink.complete(&tag);
         Ok(Outcome::Done)
+    }
+
+    /// Whether a client's statement goes by the cached catalog, and would not be bound anew where another node has changed that.
+    fn asks_for_catalog(&self, compiled: &Compiled) -> bool {
+        let is_such = matches!(
+            utility_of(compiled),
+            Some(
+                Utility::Call { .. }
+                    | Utility::Copy(_)
+                    | Utility::CreateTable(_)
+                    | Utility::Declare { .. }
+                    | Utility::Do(_)
+                    | Utility::Explain { .. }
+                    | Utility::Prepare { .. }
+            )
+        );
+        // The past is read without the leaseholder.
+        is_such
+            && !self.routines.is_inside()
+            && self.txn.as_ref().is_none_or(|txn| txn.past.is_none())
+            && compiled.planned.query().is_none_or(|plan| plan.as_of.is_none())
     }
 
     /// What neither begins nor ends a transaction, and is no COPY; returns its tag.

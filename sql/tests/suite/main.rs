@@ -13,6 +13,7 @@ mod many_rows;
 mod nodes;
 mod notify;
 mod operators;
+mod other_nodes;
 mod pipelines;
 mod plan;
 mod references;

@@ -1,0 +1,35 @@
+//! Statements that are no queries, right after another node has changed the catalog.
+
+use cairn_sql::SqlState;
+
+use crate::nodes::{Client, with_nodes};
+
+#[test]
+fn utilities_are_bound_to_what_another_node_has_just_changed() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+        changer.sql("CREATE TABLE t (a int); INSERT INTO t VALUES (1)").await;
+        changer.sql("CREATE PROCEDURE p() LANGUAGE plpgsql AS $$BEGIN END$$").await;
+        user.sql("CALL p()").await;
+        changer.sql("DROP PROCEDURE p()").await;
+        assert_eq!(user.run("CALL p()").await.unwrap_err().state(), SqlState::UNDEFINED_FUNCTION);
+
+        changer.sql("ALTER TABLE t ADD b int").await;
+        user.sql("CREATE TABLE copied AS SELECT * FROM t").await;
+        assert_eq!(user.sql("SELECT * FROM copied").await, ["1|NULL"]);
+
+        let statements = [
+            "COPY t TO STDOUT",
+            "EXPLAIN ANALYZE SELECT * FROM t",
+            "BEGIN; DECLARE c CURSOR FOR SELECT * FROM t; COMMIT",
+            "PREPARE x AS SELECT a FROM t; EXECUTE x",
+        ];
+        for (number, statement) in statements.into_iter().enumerate() {
+            changer.sql(&format!("ALTER TABLE t ADD c{number} int")).await;
+            user.sql(statement).await;
+        }
+
+        changer.sql("CREATE TABLE fresh (a int)").await;
+        user.sql("DO $$DECLARE x fresh%ROWTYPE; BEGIN END$$").await;
+    });
+}
