@@ -52,6 +52,10 @@ fn find_trigger<'c>(
 impl Session {
     /// SET CONSTRAINTS.
     pub(super) async fn set_constraints(&mut self, set: &SetConstraints) -> Result<()> {
+        if !set.names.is_empty() {
+            // Another node may have made them just now.
+            Box::pin(self.node.catch_up(&self.cancel)).await?;
+        }
         let named = self.named_constraints(set)?;
         {
             let timing = &mut self.effects.lock().timing;

@@ -33,3 +33,11 @@ fn utilities_are_bound_to_what_another_node_has_just_changed() {
         user.sql("DO $$DECLARE x fresh%ROWTYPE; BEGIN END$$").await;
     });
 }
+
+#[test]
+fn set_constraints_finds_what_another_node_has_just_made() {
+    with_nodes(1, |_, [near, far]| async move {
+        Client::new(&near, 1).sql("CREATE TABLE t (a int CONSTRAINT c UNIQUE DEFERRABLE)").await;
+        Client::new(&far, 1).sql("BEGIN; SET CONSTRAINTS c DEFERRED; COMMIT").await;
+    });
+}
