@@ -56,7 +56,7 @@ pub(super) fn lies_with_catalog_here(db: &Db, table: &TableDesc) -> bool {
 
 impl Session {
     /// The index whose keys are meant, by its place in its table's descriptor.
-    fn index_of(&mut self, of: &KeysOf) -> Result<(Arc<TableDesc>, usize)> {
+    pub(super) fn index_of(&mut self, of: &KeysOf) -> Result<(Arc<TableDesc>, usize)> {
         let derived = self.derived();
         let (catalog, names) = (derived.view.catalog.clone(), derived.text.names.clone());
         let oid = names.and_then(|names| names.relation_oid(of.name.schema.as_deref(), &of.name.name));

@@ -192,6 +192,10 @@ impl Session {
                 "SHOW".into()
             }
             Utility::ShowRanges(of) => {
+                // Only then: ranges are shown also where no leaseholder is reached.
+                if self.index_of(of).is_err() {
+                    Box::pin(self.node.catch_up(&self.cancel)).await?;
+                }
                 Box::pin(self.node.db().survey()).await;
                 self.show_ranges(of, sink, simple, &work.formats)?;
                 "SHOW".into()

@@ -41,3 +41,11 @@ fn set_constraints_finds_what_another_node_has_just_made() {
         Client::new(&far, 1).sql("BEGIN; SET CONSTRAINTS c DEFERRED; COMMIT").await;
     });
 }
+
+#[test]
+fn show_ranges_finds_what_another_node_has_just_made() {
+    with_nodes(1, |_, [near, far]| async move {
+        Client::new(&far, 1).sql("CREATE TABLE t (a int PRIMARY KEY)").await;
+        assert!(!Client::new(&near, 1).sql("SHOW RANGES FROM TABLE t").await.is_empty());
+    });
+}
