@@ -57,6 +57,11 @@ impl Needs {
         }
     }
 
+    /// Whether users' routines are needed, also those whose bodies have become part of the plan.
+    pub fn has_routines(&self) -> bool {
+        self.0.values().any(|need| !need.rights.within(Rights::EXECUTE).is_none())
+    }
+
     /// The objects and columns for which who runs the statement needs rights.
     pub fn own(&self) -> impl Iterator<Item = ObjectRef> + '_ {
         self.0.iter().filter(|((by, _), _)| *by == 0).flat_map(|((_, object), need)| {

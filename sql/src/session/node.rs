@@ -369,6 +369,10 @@ impl SqlNode {
     }
 
     async fn take_up(&self) -> Result<()> {
+        // That nothing has changed, many may hear at once.
+        if self.catching_up.try_lock().is_err() && self.db.ask_watch().await? == self.watch() {
+            return Ok(());
+        }
         let _turn = self.catching_up.lock().await;
         loop {
             // Where a commit is given up meanwhile, it has to be asked behind that.

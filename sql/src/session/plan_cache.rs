@@ -115,6 +115,12 @@ impl Executable {
         tables.chain(sequences.iter().copied().zip(std::iter::repeat(LockStrength::RowExclusive)))
     }
 
+    /// Whether it rests on routines, views or sequences, and on no table's rows, with which it would hear of other nodes' changes.
+    pub fn has_objects_only(&self) -> bool {
+        self.tables.iter().all(|table| table.is_view())
+            && (!self.tables.is_empty() || !self.plan.sequences.is_empty() || self.plan.needs.has_routines())
+    }
+
     /// Whether the first thing that it does to its tables, if there is any, is to lock a row.
     pub fn locks_first(&self) -> bool {
         self.direct.as_ref().is_some_and(|direct| !matches!(direct, DirectPlan::Read(_)))

@@ -1,4 +1,4 @@
-//! Statements that are no queries, right after another node has changed the catalog.
+//! Statements that read no table's rows, right after another node has changed the catalog.
 
 use cairn_sql::SqlState;
 
@@ -47,5 +47,23 @@ fn show_ranges_finds_what_another_node_has_just_made() {
     with_nodes(1, |_, [near, far]| async move {
         Client::new(&far, 1).sql("CREATE TABLE t (a int PRIMARY KEY)").await;
         assert!(!Client::new(&near, 1).sql("SHOW RANGES FROM TABLE t").await.is_empty());
+    });
+}
+
+#[test]
+fn a_query_without_tables_goes_by_what_another_node_has_just_changed() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+        let function = |n| format!("CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT {n}'");
+        let view = |n| format!("CREATE OR REPLACE VIEW v AS SELECT {n} AS n");
+        changer.sql("CREATE SEQUENCE q").await;
+        for n in [100, 200, 300] {
+            changer.sql(&function(n)).await;
+            assert_eq!(user.sql("SELECT f()").await, [n.to_string()]);
+            changer.sql(&view(n)).await;
+            assert_eq!(user.sql("TABLE v").await, [n.to_string()]);
+            changer.sql(&format!("ALTER SEQUENCE q RESTART {n}")).await;
+            assert_eq!(user.sql("SELECT nextval('q')").await, [n.to_string()]);
+        }
     });
 }
