@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::engine::Cf;
 use cairn_kv::seam::{Clock, Runtime};
 use cairn_kv::sim::{Digest, Link, SimRng, Timeline};
@@ -843,6 +844,13 @@ impl Run<'_> {
             && world.to_mend().is_none()
     }
 
+    /// Whether time has caught up with what a wrong clock has shown: a hybrid clock does not go back, and until then its requests are refused.
+    fn clocks_agree(&self) -> bool {
+        let now = Timestamp::from_micros(self.world.outside.clock.wall_micros());
+        let mut stores = self.nodes().filter_map(|node| self.world.store(node));
+        stores.all(|store| store.hlc().last() <= now.add_micros(store.max_offset().as_micros() as u64))
+    }
+
     /// In a cluster that is whole again, a node dies while it commits, and does not come back to clear up. No new transactions begin.
     async fn last_death(&self) -> Result<(), String> {
         let (world, rng) = (&self.world, SimRng::stream(self.plan.seed, "last death"));
@@ -913,7 +921,7 @@ impl Run<'_> {
                 return Err(format!("node {node} does not open: {reason}"));
             }
             let clients = self.clients.load(Ordering::SeqCst);
-            if clients == 0 && self.is_whole() {
+            if clients == 0 && self.is_whole() && self.clocks_agree() {
                 indexes = self.compare()?;
                 if self.is_at_rest(&indexes) {
                     break;
