@@ -37,7 +37,7 @@ use cairn_kv::{Error, Result, Timestamp, local_keys};
 use prost::Message as _;
 use raft::StateRole;
 
-use super::{ApplyStats, Outcome, Replica, superseded};
+use super::{ApplyStats, Outcome, Replica};
 use crate::RangeId;
 use crate::command::{Body, Boundary, Merge, Payload, RangeDescriptor, RangeState, encode_merge, is_merge};
 use crate::driver::Core;
@@ -194,9 +194,9 @@ impl Replica {
         batch.put(Cf::Local, local_keys::range_descriptor(&whole.start), whole.encode_to_vec());
         let ended = RangeState { taken_in_by: self.range, taken_in_at: whole.generation, ..state };
         batch.put(Cf::Local, local_keys::range_state(right.range), ended.encode_to_vec());
-        self.inherited = self.inherited.max(committed);
+        self.content.inherited = self.content.inherited.max(committed);
         self.growth += growth;
-        self.thresholds = None;
+        self.content.thresholds = None;
         self.take_descriptor(whole);
         Ok(Outcome::Members)
     }
@@ -216,7 +216,7 @@ impl Replica {
     /// Index and term of the last entry, if nothing is under way and all replicas have it.
     fn end_everywhere(&self) -> std::result::Result<(u64, u64), String> {
         let index = self.state.index;
-        if !self.is_at_rest() || !self.gathered.is_empty() {
+        if !self.is_at_rest() || self.proposals.has_gathered() {
             return Err(format!("range {}: it is being written to", self.range));
         }
         let progress = self.raw.raft.prs();
@@ -229,13 +229,7 @@ impl Replica {
 
     /// It is no more: answers who waits here, and gives its log.
     fn ends(self) -> RangeLog {
-        for gathered in self.gathered {
-            // The whole range has its keys.
-            gathered.reply.send(Err(ProposeError::Outside(Box::new(gathered.effects))));
-        }
-        for pending in self.pending {
-            pending.reply.send(Err(superseded(self.range)));
-        }
+        self.proposals.end(self.range);
         self.raw.raft.r.raft_log.store
     }
 }

@@ -42,7 +42,8 @@ use prost::Message as _;
 use raft::StateRole;
 use raft::eraftpb::Entry;
 
-use super::{Outcome, Pending, Replica};
+use super::proposals::Pending;
+use super::{Outcome, Replica};
 use crate::RangeId;
 use crate::command::{
     BOUNDARY_FORMAT, BOUNDED_FORMAT, Boundary, LeaseGrant, REGROUP_FORMAT, RangeDescriptor, RangeState,
@@ -143,22 +144,22 @@ impl Replica {
     ) -> Option<(u64, u64)> {
         // What was evaluated before has the lower places in the lease.
         self.step_gathered();
-        self.last_lease_index += 1;
-        let data = encode(self.state.lease_sequence, self.last_lease_index);
+        self.proposals.last_lease_index += 1;
+        let data = encode(self.state.lease_sequence, self.proposals.last_lease_index);
         let (index, term) = (self.raw.raft.raft_log.last_index() + 1, self.raw.raft.term);
         if let Err(error) = self.step_proposal(vec![Entry { data, ..Entry::default() }]) {
             let reason = format!("range {} refuses other bounds: {error}", self.range);
             reply.send(Err(ProposeError::Unavailable(reason)));
             return None;
         }
-        self.bounds_at = index;
-        self.pending.push_back(Pending { index, term, effects: Effects::default(), reply });
+        self.proposals.bounds_at = index;
+        self.proposals.pending.push_back(Pending { index, term, effects: Effects::default(), reply });
         Some((index, term))
     }
 
     /// Whether a split, merge or mark is proposed and not applied, be it one that ends this range.
     pub(super) fn changes_bounds(&self) -> bool {
-        self.bounds_at > self.state.index || self.is_frozen
+        self.proposals.bounds_at > self.state.index || self.is_frozen
     }
 
     /// Whether all that a command touches belongs to the range as it is applied here.
@@ -212,8 +213,9 @@ impl Replica {
             let range = descriptor.range;
             return Err(Error::Corruption(format!("range {range} was made here without a replica")));
         };
-        let replica = Replica::new(descriptor, store, replica.replica, *state, log, faults)?;
-        Ok(Replica { inherited: made.committed, ..replica })
+        let mut replica = Replica::new(descriptor, store, replica.replica, *state, log, faults)?;
+        replica.content.inherited = made.committed;
+        Ok(replica)
     }
 
     /// Leads the first term of its range, which the replica `of` has split off.
