@@ -390,6 +390,84 @@ fn other_ranges_go_on_while_a_removal_waits_for_a_flush() {
     });
 }
 
+/// Fills forty segments by writes to the first range. The logs of the nodes that are there keep the sixteen that are for followers, and hardly more.
+async fn assert_log_is_bounded(world: &World, leader: usize, other: usize) {
+    let (seed, value) = (world.outside.seed, "x".repeat(12_000));
+    let live = |node: usize| {
+        let store = world.store(node).expect("it runs");
+        cairn_raft::segment::list(&*store.env().disk).expect("readable").live
+    };
+    for _ in 0..4 {
+        for _ in 0..40 {
+            let done = world.put(leader, "a", &value, 1_000).await;
+            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+        }
+        for node in [leader, other] {
+            world.store(node).expect("it runs").flush().await.expect("flushes");
+            assert!(live(node).len() <= 20, "seed {seed}: {node} keeps {:?}", live(node));
+        }
+    }
+    assert!(!live(leader).contains(&10), "seed {seed}: too little was written");
+}
+
+/// To most ranges nothing happens, and of one a follower lacks a single entry.
+#[test]
+fn neither_an_idle_range_nor_one_whose_follower_is_away_pins_the_log() {
+    for seed in 0..3 {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            assert!(world.split(leader, &SPLITS).await);
+            write_all(&world, leader, "1", 1_000).await;
+            world.sleep(300).await;
+            world.isolate(off);
+            let done = world.put(leader, "g", "missed", 1_000).await;
+            assert!(matches!(done, Some(Ok(()))), "seed {seed}: {done:?}");
+            assert_log_is_bounded(&world, leader, third).await;
+            world.network.heal();
+            world.sleep(3_000).await;
+            assert_equal(&world).await;
+            assert_eq!(read(&*world.machines[off].engine, "g").as_deref(), Some("missed"), "seed {seed}");
+        });
+    }
+}
+
+/// Its last entry can be neither applied nor dropped, at its leader and at a learner: it outlives its segment, and a crash.
+#[test]
+fn a_range_without_a_quorum_does_not_pin_the_log() {
+    for seed in 0..4 {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            let (off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            assert!(world.split_apart(leader, &["t"]).await);
+            world.sleep(300).await;
+            let store = world.store(leader).expect("it runs");
+            let right = store.ranges().find(b"z").expect("it is here").range;
+            store.change_voters(right, &[world.ids[leader], world.ids[off]]).await.expect("it leads");
+            drop(store);
+            write_all(&world, leader, "1", 1_000).await;
+            world.sleep(300).await;
+            world.isolate(off);
+            let done = world.put(leader, "z", "late", 50).await;
+            assert!(done.is_none(), "seed {seed}: {done:?}");
+            assert_log_is_bounded(&world, leader, third).await;
+            if seed % 2 == 0 {
+                for node in [leader, third] {
+                    world.crash(node);
+                    world.start(node).await;
+                }
+            }
+            world.network.heal();
+            world.sleep(3_000).await;
+            world.server_of("z", 3_000).await;
+            assert_equal(&world).await;
+            assert_eq!(read(&*world.machines[off].engine, "z").as_deref(), Some("late"), "seed {seed}");
+        });
+    }
+}
+
 /// A store has missed a split, and of the other two one dies before anything is committed in the new range.
 #[test]
 fn a_range_that_has_applied_nothing_is_sent_as_it_is() {
