@@ -58,6 +58,9 @@ const GROUP_BYTES: usize = crate::store::MAX_COMMAND_BYTES;
 /// Segments that a range may keep for followers which lack little of it, however much the others write.
 const SEGMENTS_FOR_FOLLOWERS: u64 = 16;
 
+/// Bytes of one range's entries that are written again at most ([`Core::carry_stranded`]): a record must hold them.
+const STRANDED_BYTES: u64 = 32 << 20;
+
 /// Bytes of received messages that may wait for the log.
 const MAX_RECEIVED_BYTES: usize = 64 << 20;
 
@@ -734,7 +737,11 @@ impl Core {
             }
         }
         if truncates {
+            // First: the disk may be full.
             self.recycle_segments(inner).await?;
+            if self.carry_stranded(inner, oldest).await? {
+                self.recycle_segments(inner).await?;
+            }
         }
         while self.change_replicas(inner).await? {
             while self.step_ready(inner, false, &Truncations::default()).await? {}
@@ -1042,6 +1049,32 @@ impl Core {
         Ok(())
     }
 
+    /// Writes entries again that wait to be applied in segments before `oldest`: a range without a quorum would keep all that the others
+    /// write. Recovery takes the first of them for a replacement of all, so those of a range stand in one record. False: there are none.
+    async fn carry_stranded(&mut self, inner: &Inner, oldest: u64) -> Result<bool> {
+        let mut carried: Vec<(RangeId, Vec<Entry>)> = Vec::new();
+        self.record.clear();
+        for (range, replica) in &self.replicas {
+            let Some(entries) = replica.raw.store().stranded_before(oldest, STRANDED_BYTES) else { continue };
+            for entry in &entries {
+                self.record.entry(*range, entry);
+            }
+            carried.push((*range, entries));
+            if self.record.len() >= GROUP_BYTES as u64 {
+                // The others follow at the next truncation.
+                break;
+            }
+        }
+        if carried.is_empty() {
+            return Ok(false);
+        }
+        let position = self.write(inner).await?;
+        for (range, entries) in carried {
+            self.replicas.get_mut(&range).expect("it has them").raw.mut_store().append(entries, position);
+        }
+        Ok(true)
+    }
+
     /// Recycles the segments that no entry is left in.
     async fn recycle_segments(&mut self, inner: &Inner) -> Result<()> {
         let logs = self.replicas.values().map(|replica| replica.raw.store());
@@ -1083,3 +1116,4 @@ async fn pause() {
 }
 
 const _: () = assert!(2 * GROUP_BYTES + BLOCK as usize <= crate::record::MAX_BODY_BYTES);
+const _: () = assert!(GROUP_BYTES + (STRANDED_BYTES + BLOCK) as usize <= crate::record::MAX_BODY_BYTES);

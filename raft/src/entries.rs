@@ -113,6 +113,19 @@ impl RangeLog {
         self.truncated.0 + before as u64
     }
 
+    /// All entries, if there are some, none of them is applied, all stand in segments before this one, and they have at most `bytes`.
+    pub(crate) fn stranded_before(&self, segment: u64, bytes: u64) -> Option<Vec<Entry>> {
+        let is_stranded = self.entries.back()?.position.segment < segment && self.applied <= self.truncated.0;
+        if !is_stranded || self.behind_which(bytes) > self.truncated.0 {
+            return None;
+        }
+        let entry = |(indexed, index): (&Indexed, u64)| {
+            let (entry_type, term, data) = (indexed.entry_type, indexed.term, indexed.data.clone()?);
+            Some(Entry { entry_type, term, index, data, ..Entry::default() })
+        };
+        self.entries.iter().zip(self.truncated.0 + 1..).map(entry).collect()
+    }
+
     /// The followers that raft-rs has found to need a snapshot, once.
     pub(crate) fn take_wanted_snapshots(&self) -> BTreeSet<u64> {
         std::mem::take(&mut self.snapshots.lock().wanted)

@@ -11,6 +11,7 @@
 //! | the flushed applied index is read back from the engine's flushed state | the same |
 //! | the compaction filters get the thresholds of the first step: they are flushed | the same; recovery sets the filters from flushed state |
 //! | a record with the truncation point, and the end of markers of snapshots that were ingested before the flush began, is synced | entries up to it are ignored by recovery, their segments not yet recycled |
+//! | entries that have waited long to be applied are synced again, in a record of their own | recovery puts them in their own place |
 //! | segments are recycled, oldest first, each rename synced | older ones are gone; the rest follow at the next truncation |
 
 use std::sync::Arc;
