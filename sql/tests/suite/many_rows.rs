@@ -225,6 +225,26 @@ fn a_table_is_filled_by_the_transaction_that_made_it() {
 }
 
 #[test]
+fn a_key_that_was_locked_while_absent_is_copied_into_a_new_table_and_changed() {
+    with_node(4, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        for isolation in ["READ COMMITTED", "SERIALIZABLE"] {
+            client.sql(&format!("BEGIN ISOLATION LEVEL {isolation}")).await;
+            client.sql("CREATE TABLE t (k int PRIMARY KEY, n int)").await;
+            client.sql("UPDATE t SET n = 2 WHERE k = 5").await;
+            client.sql("DELETE FROM t WHERE k = 6").await;
+            client.copy("t", (0..3000).map(|k| (k, 1))).await.expect("copies");
+            client.sql("DELETE FROM t WHERE k = 5").await;
+            client.sql("UPDATE t SET n = 7 WHERE k = 6").await;
+            client.sql("COMMIT").await;
+            assert_eq!(client.sql("SELECT count(*), sum(n) FROM t").await, ["2999|3005"], "{isolation}");
+            client.sql("DROP TABLE t").await;
+        }
+        client.0.close().await;
+    });
+}
+
+#[test]
 fn indexes_of_a_new_table_are_marked_once() {
     with_node(2, |_, node| async move {
         let mut client = Client::new(&node, 1);
