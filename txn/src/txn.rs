@@ -3,6 +3,7 @@
 //! several leaseholders in [`crate::gateway::sides`].
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{SeqNum, TxnId};
+use cairn_kv::version::in_span;
 use cairn_raft::RangeId;
 use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::join_all;
@@ -942,8 +944,9 @@ impl Txn {
         self.write_seq = self.write_seq.checked_add(1).expect("four billion savepoints are not reached");
     }
 
-    /// Whether it may have written or deleted one of some keys, ascending.
-    pub fn may_have_written<'k>(&self, mut keys: impl DoubleEndedIterator<Item = &'k [u8]> + Clone) -> bool {
+    /// Whether it may have locked, written or deleted one of some keys, ascending. Then these must not be loaded: its commit
+    /// relies on what it has seen of them.
+    pub fn may_have_touched<'k>(&self, mut keys: impl DoubleEndedIterator<Item = &'k [u8]> + Clone) -> bool {
         let mut ends = keys.clone();
         let Some(first) = ends.next() else { return false };
         let end = behind(ends.next_back().unwrap_or(first));
@@ -952,7 +955,10 @@ impl Txn {
         let may_hold = |key: &[u8]| {
             self.participant.may_hold(key) || self.aside.iter().any(|side| side.participant.may_hold(key))
         };
-        keys.any(|key| is_buffered(key) || may_hold(key))
+        let locks = self.locks.iter().chain(self.aside.iter().flat_map(|side| side.locks.iter()));
+        let locked: BTreeSet<&[u8]> =
+            locks.map(|lock| &lock.key[..]).filter(|key| in_span(key, first, &end)).collect();
+        keys.any(|key| is_buffered(key) || may_hold(key) || locked.contains(key))
     }
 
     /// Remembers something to be seen to before the commit. It goes with the writes around it where those are taken back.

@@ -139,7 +139,7 @@ impl Filling {
             }
             return Ok(());
         }
-        if txn.may_have_written(entries.keys()) {
+        if txn.may_have_touched(entries.keys()) {
             return txn.insert_new(entries.writes()).await;
         }
         self.has_loaded = true;
