@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use cairn_kv::sim::Link;
 use cairn_txn::LockStrength::{AccessShare, RowExclusive, SchemaChange, Share, ShareUpdateExclusive};
-use cairn_txn::{Db, DbConfig, Faults, Isolation, LockStrength, Progress, Txn, TxnError, TxnOptions, Watch};
+use cairn_txn::{
+    CancelToken, Db, DbConfig, Faults, Isolation, LockStrength, Progress, Txn, TxnError, TxnOptions, Watch,
+};
 
 use super::bytes;
-use super::cluster::{Cluster, MOST_OFF_MICROS, NODES};
+use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id};
 
 /// Stand for two tables. The catalog is `a`; rows are `m` and `t`.
 const TABLE: &str = "x1";
@@ -189,6 +192,36 @@ fn locks_exclude_one_another_wherever_they_are_asked_for() {
             holder.rollback().await;
             other.rollback().await;
         }
+    });
+}
+
+#[test]
+fn nobody_counts_on_a_lock_whose_release_was_not_answered() {
+    let cluster = Cluster::new(10, config(Faults::default()));
+    cluster.run(async {
+        let (nodes, dbs) = lead_apart(&cluster).await;
+        let mut reader = begin(&dbs[1], 1);
+        lock_at(&mut reader, "m", TABLE, AccessShare).await.expect("free");
+        let cancel = CancelToken::default();
+        let mut changer =
+            dbs[1].begin(TxnOptions { session: 2, cancel: cancel.clone(), ..TxnOptions::default() });
+        let cancels = async {
+            // It has the lock at the first crew, which hears that it lets go, and is not heard.
+            cluster.sleep_ms(20).await;
+            cluster.network.set_link(id(nodes[0]), id(nodes[1]), Link { cut: true, ..Link::default() });
+            cancel.cancel();
+        };
+        let (locked, ()) = futures_util::join!(changer.lock(TABLE.as_bytes(), SchemaChange), cancels);
+        assert!(matches!(locked, Err(TxnError::Canceled)), "{locked:?}");
+        cluster.network.heal();
+        cancel.reset();
+        reader.rollback().await;
+        cluster.sleep_ms(100).await;
+        let mut writer = begin(&dbs[0], 3);
+        lock_at(&mut writer, "b", TABLE, RowExclusive).await.expect("free");
+        // As from a savepoint.
+        let again = changer.try_lock(TABLE.as_bytes(), SchemaChange).await;
+        assert!(!matches!(again, Ok(true)), "both have the table");
     });
 }
 
