@@ -260,10 +260,12 @@ impl Txn {
         // Who was refused may go on from a savepoint, and must keep nobody out then.
         for (captain, kept) in taken.into_iter().filter(|_| outcome.is_err()) {
             self.turn(captain)?;
-            let released = Released { key: Bytes::copy_from_slice(key), hash, was_seen: false, kept };
+            let released = [Released { key: Bytes::copy_from_slice(key), hash, was_seen: false, kept }];
             let Parts { participant, asking, locks, reads, .. } = self.parts();
-            // Else it goes with the transaction.
-            let _ = participant.let_go(&asking, locks, &[released], Timestamp::ZERO, reads).await;
+            if participant.let_go(&asking, locks, &released, Timestamp::ZERO, reads).await.is_err() {
+                // It may have gone all the same, and has to be asked for anew. Else it goes with the transaction.
+                locks.let_go(&released);
+            }
         }
         self.turn(here)?;
         outcome
