@@ -13,6 +13,7 @@ use cairn_kv::{Timestamp, encoding, local_keys};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Boundary, Store};
 use cairn_txn::{CancelToken, Db, DbConfig, Faults, LockStrength, Progress, Sizing, TxnError, TxnOptions};
+use futures_util::FutureExt as _;
 
 use super::client::{key, seeds};
 use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id, is_retried};
@@ -182,6 +183,29 @@ fn what_is_owed_is_paid_though_a_crew_that_joins_has_collected_beyond_it() {
         done(&cluster, node, owe_and_join).await;
         cluster.sleep_ms(200).await;
         assert_eq!(done(&cluster, node, |db| async move { get(&db, "g").await }).await, Some(bytes("1")));
+    });
+}
+
+/// The next tenure may not have paid yet what is owed, which thresholds of another range would pass for paid.
+#[test]
+fn who_stands_still_in_a_merge_merges_nothing_under_the_next_lease() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let node = cluster.up().await;
+        let (db, at) = (cluster.db(node).expect("it runs"), bytes("f"));
+        let is_split = || db.store().ranges().find(&at).is_some_and(|range| range.start == at);
+        db.split(&at).await.expect("split");
+        let mut merges = Box::pin(db.merge(&at));
+        while is_split() {
+            assert!(merges.as_mut().now_or_never().is_none());
+            cluster.sleep_ms(100).await;
+        }
+        db.split(&at).await.expect("split");
+        cluster.split_apart(&bytes("m"), node).await;
+        assert_eq!(cluster.server_of(&at, 3_000).await, node);
+        cluster.sleep_ms(100).await;
+        let outcome = merges.await;
+        assert!(is_split(), "{outcome:?}");
     });
 }
 
