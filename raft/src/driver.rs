@@ -83,8 +83,8 @@ pub(crate) enum Work {
         blocks: Option<BlocksFrom>,
         reply: Reply,
     },
-    /// Have the left range take in the right one, as somebody asks for or not.
-    Merge { left: RangeId, right: RangeId, is_asked: bool, reply: Reply },
+    /// Have the left range take in the right one under their captain's lease, as somebody asks for or not.
+    Merge { left: RangeId, right: RangeId, lease: Lease, is_asked: bool, reply: Reply },
     /// Have the range begin where it does for another reason.
     Mark { range: RangeId, boundary: Boundary, reply: Reply },
     /// Have ranges go to another crew.
@@ -645,8 +645,8 @@ impl Core {
                 Work::Split { range, at, boundary, apart, blocks, reply } => {
                     self.split(inner, (range, at, boundary, apart), blocks, reply, now);
                 }
-                Work::Merge { left, right, is_asked, reply } => {
-                    self.merge(inner, (left, right, is_asked), reply, now);
+                Work::Merge { left, right, lease, is_asked, reply } => {
+                    self.merge(inner, (left, right, is_asked), lease, reply, now);
                 }
                 Work::Mark { range, boundary, reply } => self.mark(inner, (range, boundary), reply, now),
                 Work::Regroup { regrouping, reply } => self.regroup(inner, &regrouping, reply, now),

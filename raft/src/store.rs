@@ -623,18 +623,18 @@ impl Store {
         }
     }
 
-    /// Has the range that begins with the key `at` become a part of the one before; where none begins there, it is so. Both must go by one lease,
-    /// which stays as it is. For who has that. It may be refused for a moment: while the range is written to, or one of its replicas is behind.
-    pub async fn merge(&self, at: &Bytes) -> Result<(), ProposeError> {
-        self.merge_as(at, true).await
+    /// Has the range that begins with the key `at` become a part of the one before; where none begins there, it is so. Both must go by `lease`,
+    /// which stays as it is; under another one nothing happens. It may be refused for a moment: while the range is written to, or one of its replicas is behind.
+    pub async fn merge(&self, at: &Bytes, lease: Lease) -> Result<(), ProposeError> {
+        self.merge_as(at, lease, true).await
     }
 
     /// The same where nobody asks for it: refused if somebody has [asked for](Boundary::Asked) the range.
-    pub async fn merge_unasked(&self, at: &Bytes) -> Result<(), ProposeError> {
-        self.merge_as(at, false).await
+    pub async fn merge_unasked(&self, at: &Bytes, lease: Lease) -> Result<(), ProposeError> {
+        self.merge_as(at, lease, false).await
     }
 
-    async fn merge_as(&self, at: &Bytes, is_asked: bool) -> Result<(), ProposeError> {
+    async fn merge_as(&self, at: &Bytes, lease: Lease, is_asked: bool) -> Result<(), ProposeError> {
         loop {
             let ranges = self.ranges();
             let Some(found) = ranges.find(at) else {
@@ -649,7 +649,7 @@ impl Store {
                 ));
             };
             let (left, right) = (before.range, found.range);
-            match self.inner.submit(|reply| Work::Merge { left, right, is_asked, reply }).await {
+            match self.inner.submit(|reply| Work::Merge { left, right, lease, is_asked, reply }).await {
                 // Now it is so, or other bounds have changed.
                 Ok(_) | Err(ProposeError::Outside(_)) => self.inner.env.runtime.yield_now().await,
                 Err(error) => return Err(error),

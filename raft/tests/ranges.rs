@@ -1017,7 +1017,10 @@ fn a_store_that_missed_merges_gets_the_whole() {
                 let done = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
                 let told = done.clone();
                 let merge = async move {
-                    told.store(store.merge(&key).await.is_ok(), std::sync::atomic::Ordering::SeqCst);
+                    told.store(
+                        support::merge(&store, &key).await.is_ok(),
+                        std::sync::atomic::Ordering::SeqCst,
+                    );
                 };
                 world.spawn(leader, merge);
                 world.isolate(off);
@@ -1133,12 +1136,13 @@ fn a_boundary_that_was_asked_for_stays() {
         world.sleep(500).await;
         let boundary = |key: &[u8]| store.ranges().find(key).expect("all keys are here").boundary();
         assert_eq!((boundary(b"f"), boundary(b"p")), (Boundary::Asked, Boundary::Size));
-        assert!(store.merge_unasked(&f).await.is_err());
-        store.merge_unasked(&p).await.expect("nobody has asked for it");
+        let lease = store.lease(FIRST_RANGE).expect("it leads");
+        assert!(store.merge_unasked(&f, lease).await.is_err());
+        store.merge_unasked(&p, lease).await.expect("nobody has asked for it");
         assert!(store.mark(&f, Boundary::Dropped).await.expect("it leads"));
         assert!(!store.mark(&p, Boundary::Dropped).await.expect("it leads"));
         world.sleep(100).await;
-        store.merge_unasked(&f).await.expect("nobody wants it any more");
+        store.merge_unasked(&f, lease).await.expect("nobody wants it any more");
         assert_equal(&world).await;
         assert!(!store.is_split());
     });

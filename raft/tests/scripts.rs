@@ -148,7 +148,7 @@ impl goldenscript::Runner for Runner {
             "merge" => {
                 let key = args.next_pos().ok_or("where?")?;
                 let (store, at) = (self.store()?, bytes::Bytes::copy_from_slice(key.as_bytes()));
-                let merge = async { Ok(store.merge(&at).await) };
+                let merge = async { Ok(support::merge(store, &at).await) };
                 match Self::run_or_crash(&self.machine, crash, merge)? {
                     Some(Ok(())) => writeln!(out, "no range begins with {key}")?,
                     Some(Err(error)) => writeln!(out, "{error}")?,

@@ -181,7 +181,7 @@ fn lost_over_splits(seed: u64, faults: Faults) -> Option<String> {
                 let merge = async {
                     if let Some(at) = merged {
                         // It may be busy.
-                        let _ = store.merge(at).await;
+                        let _ = support::merge(&store, at).await;
                     }
                 };
                 let outcomes = join_all(puts.iter().map(|(key, value)| async {
@@ -226,7 +226,7 @@ fn a_segment_that_begins_right_behind_a_truncation_does_not_take_it_back() {
             let (m, t) = (Bytes::from_static(b"m"), Bytes::from_static(b"t"));
             store.split(&m).await.expect("split");
             put(&store, "m", "1").await.expect("applied");
-            store.merge(&m).await.expect("merged");
+            support::merge(&store, &m).await.expect("merged");
             for _ in 0..records {
                 put(&store, "a", "1").await.expect("applied");
             }

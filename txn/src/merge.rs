@@ -37,9 +37,8 @@ impl Leaseholder {
     pub(crate) async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
         let mut patience = self.store.env().runtime.sleep(PATIENCE);
         loop {
-            // Not under the next lease: its tenure has to pay what is owed before thresholds of two ranges become one.
-            self.lease()?;
-            let Err(refused) = self.store.merge(at).await else { return Ok(()) };
+            let lease = self.lease()?;
+            let Err(refused) = self.store.merge(at, lease).await else { return Ok(()) };
             tokio::select! {
                 biased;
                 () = &mut patience => return Err(no_timestamp(refused)),

@@ -44,7 +44,7 @@ use crate::driver::Core;
 use crate::entries::RangeLog;
 use crate::membership::is_joint;
 use crate::message::RangeMessage;
-use crate::store::{Inner, ProposeError};
+use crate::store::{Inner, Lease, ProposeError};
 use crate::together::is_supported;
 use crate::waiter::Reply;
 
@@ -235,15 +235,16 @@ impl Replica {
 }
 
 impl Core {
-    /// Has the range `left` take in `right`, which is behind it. What was asked for goes only where that `is_asked`, too.
+    /// Has the range `left` take in `right`, which is behind it, under `lease`. What was asked for goes only where that `is_asked`, too.
     pub(crate) fn merge(
         &mut self,
         inner: &Inner,
         (left, right, is_asked): (RangeId, RangeId, bool),
+        lease: Lease,
         reply: Reply,
         now: Timestamp,
     ) {
-        let merge = match self.plan_merge(inner, (left, right), now) {
+        let merge = match self.plan_merge(inner, (left, right), lease, now) {
             Ok(merge) if is_asked || merge.right.boundary() != Boundary::Asked => merge,
             Ok(_) => {
                 return reply.send(Err(ProposeError::Unavailable(format!("range {right} was asked for"))));
@@ -262,6 +263,7 @@ impl Core {
         &self,
         inner: &Inner,
         (left, right): (RangeId, RangeId),
+        lease: Lease,
         now: Timestamp,
     ) -> std::result::Result<Merge, ProposeError> {
         // They are looked for anew.
@@ -277,6 +279,10 @@ impl Core {
                 return Err(format!("range {right} is led apart from range {left}"));
             }
             self.check_crew(inner, right, now)?;
+            // The next tenure has to pay what is owed before thresholds of two ranges become one.
+            if self.replicas.get(&behind.captain()).and_then(Replica::crew_lease) != Some(lease) {
+                return Err(format!("lease {} is not in force here", lease.sequence));
+            }
             if [left, right].iter().any(|range| self.markers.contains_key(range)) {
                 return Err(format!("range {left} or {right} has a snapshot that is not flushed"));
             }

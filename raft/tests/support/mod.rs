@@ -62,6 +62,12 @@ pub fn lease_for(store: &Store, key: &str) -> Option<(RangeId, Lease)> {
     Some((captain, store.crew_lease(captain)?))
 }
 
+/// Merges under the lease that stands for the key here; without one, under one that never was.
+pub async fn merge(store: &Store, at: &Bytes) -> Result<(), ProposeError> {
+    let lease = store.ranges().find(at).and_then(|range| store.crew_lease(range.captain()));
+    store.merge(at, lease.unwrap_or(Lease { sequence: 0, start: Timestamp::ZERO })).await
+}
+
 pub async fn put(store: &Store, key: &str, value: &str) -> Result<Applied, ProposeError> {
     let missing = |what: &str| ProposeError::Unavailable(format!("no {what} here"));
     let (captain, lease) = lease_for(store, key).ok_or_else(|| missing("lease"))?;

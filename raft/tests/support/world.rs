@@ -244,7 +244,7 @@ impl World {
         let (at, outcome) =
             (bytes::Bytes::copy_from_slice(key.as_bytes()), Arc::new(parking_lot::Mutex::new(None)));
         let slot = Arc::clone(&outcome);
-        self.spawn(node, async move { *slot.lock() = Some(store.merge(&at).await.is_ok()) });
+        self.spawn(node, async move { *slot.lock() = Some(super::merge(&store, &at).await.is_ok()) });
         for _ in 0..2_000 {
             self.sleep(1).await;
             if let Some(outcome) = outcome.lock().take() {

@@ -172,7 +172,8 @@ impl Sizer {
                 }
             }
             Step::Merge(_) => {
-                store.merge_unasked(&range.start).await.map_err(no_timestamp)?;
+                let lease = leaseholder.lease()?;
+                store.merge_unasked(&range.start, lease).await.map_err(no_timestamp)?;
                 tracing::info!(range = range.range, "a range is merged with the one before");
             }
         }
