@@ -248,7 +248,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let started = || {
             let file = NodeFile::open(root.path()).unwrap();
-            let (clients, config) = (Registry::new(1, Arc::new(SystemRng)), NodeConfig::default());
+            let clients = Registry::new(1, Arc::new(SystemRng));
+            let config = NodeConfig { join: vec!["b:1".into()], ..NodeConfig::default() };
             Place::new(file, "a:1".into(), "a:2".into(), Links::default(), clients, &config).0
         };
         let waits = |status: NodeStatus| status.cluster.is_empty() && !status.is_founding;
@@ -257,6 +258,15 @@ mod tests {
         place.file.found(Me { cluster: [7; 16], node: 1 }).unwrap();
         let place = started();
         assert!(!waits(of_this(&place).await), "another node would found a second cluster");
+    }
+
+    #[tokio::test]
+    async fn a_new_node_that_joins_nobody_does_not_pass_for_one_that_waits() {
+        let root = tempfile::tempdir().unwrap();
+        let file = NodeFile::open(root.path()).unwrap();
+        let (clients, config) = (Registry::new(1, Arc::new(SystemRng)), NodeConfig::default());
+        let (place, _) = Place::new(file, "a:1".into(), "a:2".into(), Links::default(), clients, &config);
+        assert!(of_this(&place).await.is_founding, "another node would found a second cluster");
     }
 
     #[test]
