@@ -90,7 +90,7 @@ pub type InitOrder = oneshot::Sender<Result<(), Status>>;
 pub enum Stage {
     /// Belongs to no cluster yet.
     Waiting,
-    /// Is told to found one, and looks whether another does.
+    /// Is told to found one, and looks whether another does. Or it has nobody to join, and founds one unless its store has one.
     Founding,
     /// Belongs to a cluster, and opens its store.
     Member(Me),
@@ -141,7 +141,7 @@ impl Place {
             keeps_leases: config.keep_leases,
             loads: Mutex::default(),
             changed: Notify::new(),
-            stage: watch::Sender::new(Stage::Waiting),
+            stage: watch::Sender::new(if config.join.is_empty() { Stage::Founding } else { Stage::Waiting }),
             init,
             transport: OnceLock::new(),
             opened: OnceLock::new(),
