@@ -289,6 +289,23 @@ fn a_leader_keeps_its_lease_among_stores_that_are_only_slow() {
     assert!(deposed.is_empty(), "{deposed:?}");
 }
 
+/// It goes on asking for support, for two heartbeats longer than a dead one.
+#[test]
+fn a_leader_whose_disk_hangs_soon_loses_its_support() {
+    for seed in support::seeds(20) {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            world.sleep(1_000 + seed * 37 % 500).await;
+            world.stalls[leader].disk.shut();
+            assert!(world.put(leader, "k", "1", 730).await.is_none(), "seed {seed}");
+            for other in (0..NODES).filter(|node| *node != leader) {
+                assert!(world.store(other).expect("it runs").is_silent(world.ids[leader]), "seed {seed}");
+            }
+        });
+    }
+}
+
 /// The bound of its clock is not put as far ahead as if each sync took so long.
 #[test]
 fn a_store_whose_disk_has_hung_starts_again_soon() {
