@@ -29,8 +29,11 @@ const TICK: Duration = Duration::from_millis(25);
 const QUIET_TICK: Duration = Duration::from_millis(500);
 
 /// A log sync that takes longer lets the store ask for support no more: who cannot write cannot lead. With the support that it
-/// has by then that is less than a second.
-pub(crate) const HUNG_NANOS: u64 = 300_000_000;
+/// has by then that is 700 ms, which leaves time for an election within the second.
+pub(crate) const HUNG_NANOS: u64 = 200_000_000;
+
+/// How often it looks meanwhile whether the sync is through: one that was only slow costs no lease while any support is left.
+const HUNG_LOOK_NANOS: u64 = 10_000_000;
 
 /// What a store knows of the others.
 pub(crate) struct Cluster {
@@ -215,8 +218,10 @@ fn ask_in_turn(inner: &Inner, turns: &mut Turns) -> Duration {
     for peer in &*peers {
         let turn = turns.entry(*peer).or_default();
         if now.nanos >= turn.next {
-            turn.next = now.nanos + heartbeat.as_nanos() as u64;
-            if !inner.cluster.is_hung(now.nanos) {
+            if inner.cluster.is_hung(now.nanos) {
+                turn.next = now.nanos + HUNG_LOOK_NANOS;
+            } else {
+                turn.next = now.nanos + heartbeat.as_nanos() as u64;
                 turn.asked = turn.asked.saturating_add(1);
                 let ask = inner.cluster.terms.read().ask(*peer, now);
                 let heard_until = if turn.is_in_doubt() { 0 } else { ask.heard_until };
