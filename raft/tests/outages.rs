@@ -221,6 +221,26 @@ fn elections_come_to_an_end_where_syncs_are_slow() {
     search(100, 5_000);
 }
 
+#[test]
+fn a_voter_mostly_stands_as_soon_as_a_dead_leaders_support_has_ended() {
+    let (seeds, mut waited) = (20, 0);
+    for seed in 0..seeds {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            world.sleep(1_000 + seed * 13 % 200).await;
+            world.crash(leader);
+            let dead = world.ids[leader];
+            let others = || (0..NODES).filter_map(|node| world.store(node));
+            while others().all(|store| store.leaseholder_hint(FIRST_RANGE) == Some(dead)) {
+                waited += u64::from(others().any(|store| store.is_silent(dead)));
+                world.sleep(1).await;
+            }
+        });
+    }
+    assert!(waited / seeds < 22, "after {} ms on average", waited / seeds);
+}
+
 /// It goes on asking for support, for one heartbeat longer than a dead one.
 #[test]
 fn a_leader_that_hears_nobody_is_replaced_nearly_as_soon_as_a_dead_one() {
