@@ -23,7 +23,7 @@ use crate::store::{Inner, StoreConfig};
 use crate::support_file::SupportFile;
 
 /// How often Raft groups look whether they have a leader, and whether followers lack something.
-const TICK: Duration = Duration::from_millis(25);
+pub(crate) const TICK: Duration = Duration::from_millis(25);
 
 /// The same where the last look has found all in order: what changes that is noticed at once ([`Cluster::stir`]).
 const QUIET_TICK: Duration = Duration::from_millis(500);

@@ -9,6 +9,7 @@ use raft::StateRole;
 use raft::eraftpb::Message;
 
 use super::{Replica, tell};
+use crate::cluster::TICK;
 use crate::entries::FIRST_TERM;
 use crate::liveness::{Now, Terms};
 
@@ -350,8 +351,15 @@ impl Replica {
                 let longer = if turn == Turn::Later { LATER.as_nanos() as u64 + slack } else { 0 };
                 let first = FIRST_STAGGER.as_nanos() as u64;
                 let wait = if self.is_only_voter() { 0 } else { longer + draw() % first };
-                self.voting.campaign_at = Some(now.nanos + wait);
-                return Ok(false);
+                // Waits end with ticks. While a crew is out of service they are rounded down: it may stand in this one.
+                let is_lost = |leader: Leader| terms.supports(leader.store).is_none();
+                let hurries = turn == Turn::Usual && self.voting.following.is_some_and(is_lost);
+                let sooner = if hurries { TICK.as_nanos() as u64 } else { 0 };
+                if let Some(wait) = wait.checked_sub(sooner) {
+                    self.voting.campaign_at = Some(now.nanos + wait);
+                    return Ok(false);
+                }
+                true
             }
         };
         if is_due {
