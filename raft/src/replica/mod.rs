@@ -517,6 +517,34 @@ mod tests {
     }
 
     #[test]
+    fn the_heartbeat_of_a_leader_without_support_ends_no_candidacy() {
+        let replicas = [1, 2, 3]
+            .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
+            .to_vec();
+        let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
+        let (state, log) = (RangeState::default(), RangeLog::new(1, Default::default()));
+        let mut replica = Replica::new(&descriptor, 2, 2, state, log, Faults::default()).expect("starts");
+        let at = |micros: u64| Now {
+            hlc: Timestamp::from_micros(micros),
+            wall_micros: micros,
+            nanos: micros * 1000,
+        };
+        let heartbeat = || {
+            let msg_type = MessageType::MsgHeartbeat as i32;
+            let message = Message { msg_type, from: 1, to: 2, term: 3, ..Message::default() };
+            Received { from: 1, incarnation: 1, follows_in: 0, passed: 0, message }
+        };
+        let begin = || Terms::begin(None, LivenessConfig::default(), at(0)).expect("new");
+        let (mut terms, now, later) = (begin(), at(1_000_000), at(2_000_000));
+        terms.receive(1, &begin().ask(2, now), now);
+        replica.receive(heartbeat(), &terms, now).expect("taken");
+        assert!(terms.withdraw(later));
+        replica.campaign().expect("it stands");
+        replica.receive(heartbeat(), &terms, later).expect("taken");
+        assert_eq!(replica.raw.raft.state, StateRole::PreCandidate);
+    }
+
+    #[test]
     fn a_voter_that_has_missed_a_leader_is_not_bound_to_the_one_before() {
         let replicas = [1, 2, 3]
             .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
