@@ -264,6 +264,7 @@ impl Replica {
                 );
                 return Ok(());
             }
+            MessageType::MsgHeartbeat if self.stands_against(from, term, terms) => return Ok(()),
             MessageType::MsgAppend
             | MessageType::MsgHeartbeat
             | MessageType::MsgRequestVoteResponse

@@ -247,6 +247,14 @@ impl Replica {
             && self.voting.following.is_some_and(|leader| terms.supports(leader.store) == Some(leader.epoch))
     }
 
+    /// Whether it stands for election in place of `store`'s replica, which leads `term` and has lost its support. A deaf one goes on sending
+    /// heartbeats, each of which would end the candidacy.
+    pub(super) fn stands_against(&self, store: NodeId, term: u64, terms: &Terms) -> bool {
+        self.raw.raft.state == StateRole::PreCandidate
+            && terms.supports(store).is_none()
+            && self.voting.following.is_some_and(|leader| (leader.store, leader.term) == (store, term))
+    }
+
     /// Hears `store`'s replica, which leads `term`; false: its support has ended, so that it may speak for ever and not
     /// hear, which is no reason to wait for it.
     pub(super) fn hears_leader(&mut self, store: NodeId, term: u64, terms: &Terms, now: Now) -> bool {
