@@ -260,6 +260,26 @@ fn a_leader_that_hears_nobody_is_replaced_nearly_as_soon_as_a_dead_one() {
     assert!(longest <= 750, "after {longest} ms");
 }
 
+/// Its last flush may take long.
+#[test]
+fn a_store_that_is_closed_keeps_nobody_from_serving() {
+    for seed in support::seeds(6) {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            world.sleep(1_000).await;
+            let closed = world.store(leader).expect("it runs");
+            world.spawn(leader, async move { closed.close().await.expect("closed") });
+            let next = world.replaced(leader, 1_000).await;
+            world.sleep(500).await;
+            // Who has not heard of it gives the lease back.
+            let store = world.store(next).expect("it runs");
+            store.cede(FIRST_RANGE, world.ids[leader]).await.expect("it is not behind");
+            world.leader(450).await;
+        });
+    }
+}
+
 /// What a busy machine or a long way does to a cluster in which nothing has failed.
 #[derive(Clone, Copy, Debug)]
 enum Strain {
