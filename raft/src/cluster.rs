@@ -312,6 +312,8 @@ async fn change_terms(
 }
 
 fn send(inner: &Inner, to: NodeId, message: &LivenessMessage) {
+    // A closed store serves nothing: others are not to wait for its last flush, and for half a second behind that.
+    let message = LivenessMessage { ask: message.ask.filter(|_| !inner.is_closed()), ..*message };
     inner.env.transport.send(to, Channel::Liveness, message.encode_to_vec().into());
 }
 

@@ -369,6 +369,11 @@ impl Inner {
         join_all(waiting.into_iter().map(Waiting::outcome)).await
     }
 
+    /// [`crate::Store::is_closed`].
+    pub(crate) fn is_closed(&self) -> bool {
+        self.queue.lock().refusal.is_some()
+    }
+
     /// The store has failed: nothing that is queued or comes later is done.
     pub(crate) fn fail(&self, reason: &str) {
         let queued = {

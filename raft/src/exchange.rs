@@ -79,6 +79,10 @@ impl Core {
                 return Ok(());
             }
         };
+        if message.msg_type() == MessageType::MsgTimeoutNow && inner.is_closed() {
+            // It would serve nothing. Who gives way in vain leads again sooner than support ends.
+            return Ok(());
+        }
         let (follows_in, passed) = (sent.follows_in, sent.passed);
         let received = Received { from, incarnation: *incarnation, follows_in, passed, message };
         let message = &received.message;

@@ -862,7 +862,7 @@ impl Store {
 
     /// Whether the store takes no more commands: it was closed, or has stopped.
     pub fn is_closed(&self) -> bool {
-        self.inner.queue.lock().refusal.is_some()
+        self.inner.is_closed()
     }
 
     /// Why the store has stopped, if it has: a write or sync of the log or the engine failed.
