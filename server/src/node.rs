@@ -346,7 +346,7 @@ impl Node {
         self.opening.abort();
         // Aborted, ended or panicked: said by `serving`.
         let _ = self.opening.await;
-        replication::hand_over(&self.place).await;
+        replication::hand_all_over(&self.place).await;
         let closed = match self.place.opened() {
             Some(opened) => opened.store.close().await,
             None => Ok(()),

@@ -520,6 +520,27 @@ pub async fn hand_over(place: &Place) -> bool {
     are_taken
 }
 
+/// [`hand_over`] before the node ends, and once more of what it was given meanwhile: that would be out of service as after a crash.
+pub async fn hand_all_over(place: &Place) {
+    let Some(opened) = place.opened() else { return };
+    hand_over(place).await;
+    for _ in 0..HAND_OVER_ATTEMPTS {
+        if !awaits_lease(&opened.store) {
+            break;
+        }
+        sleep(HAND_OVER_PAUSE).await;
+    }
+    hand_over(place).await;
+}
+
+/// Whether a store leads a captain whose lease it does not have yet.
+fn awaits_lease(store: &Store) -> bool {
+    let (ranges, mine) = (store.ranges(), store.identity().store);
+    let is_due =
+        |captain: &RangeId| store.leaseholder_hint(*captain) == Some(mine) && store.lease(*captain).is_none();
+    !store.is_closed() && ranges.captains().iter().any(is_due)
+}
+
 async fn hand_over_crew(place: &Place, store: &Store, captain: RangeId, keeping: &[NodeId]) -> bool {
     for _ in 0..HAND_OVER_ATTEMPTS {
         let Some(to) = heir(store, captain, &reached(place), keeping).await else { return false };
