@@ -836,3 +836,28 @@ fn a_commit_lies_above_a_key_that_it_refers_to_where_it_does_not_write() {
         });
     }
 }
+
+/// Nobody else would end its session before all older transactions of its gateway have ended, and those may wait for it.
+#[test]
+fn a_commit_that_is_refused_for_keys_of_another_crew_leaves_no_intents() {
+    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1, ..DbConfig::default() });
+    cluster.run(async {
+        let first = cluster.up().await;
+        let (other, gateway) = ((first + 1) % NODES, (first + 2) % NODES);
+        let db = cluster.db(gateway).expect("it runs");
+        let mut txn = db.begin(TxnOptions { isolation: Isolation::Serializable, ..TxnOptions::default() });
+        txn.get(b"t").await.expect("readable");
+        cluster.split_apart(&bytes("m"), other).await;
+        cluster.sleep_ms(100).await;
+        // Its session begins before the other one's.
+        let lock_timeout = Some(Duration::from_secs(5));
+        let mut older = db.begin(TxnOptions { lock_timeout, ..TxnOptions::default() });
+        older.get_for_update(b"c").await.expect("free");
+        txn.put(bytes("a"), bytes("new")).await.expect("buffered");
+        txn.put(bytes("b"), bytes("new")).await.expect("the first is laid");
+        let outcome = txn.commit().await;
+        assert!(is_retried(&outcome), "what it has read is another crew's: {outcome:?}");
+        assert_eq!(older.get_for_update(b"a").await.expect("free"), None);
+        older.rollback().await;
+    });
+}
