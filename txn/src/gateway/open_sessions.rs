@@ -203,7 +203,13 @@ impl OpenSessions {
             return false;
         }
         let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Elsewhere(_));
-        if step.is_last && !(has_failed && leaves_session(step.txn, step.is_commit)) {
+        let stays = match outcome {
+            Outcome::Failed(_) => leaves_session(step.txn, step.is_commit),
+            // The step was not taken.
+            Outcome::Elsewhere(_) => step.txn.step > 1,
+            _ => false,
+        };
+        if step.is_last && !stays {
             self.open.remove(&step.txn.number);
         }
         let Some(open) = self.open.get_mut(&step.txn.number) else { return true };

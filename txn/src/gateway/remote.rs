@@ -720,7 +720,9 @@ impl RemoteSession {
         self.is_stray = matches!(reply, Err(Failed::Unknown(_) | Failed::GivenUp));
         let is_over = match &reply {
             Ok(_) | Err(Failed::NoSession) => true,
-            Err(Failed::With(_) | Failed::Elsewhere) => !leaves_session(self.txn, is_commit),
+            Err(Failed::With(_)) => !leaves_session(self.txn, is_commit),
+            // It was not taken, and has ended nothing of what steps before it have left.
+            Err(Failed::Elsewhere) => self.txn.step == 1,
             Err(_) => false,
         };
         if is_over {
