@@ -230,6 +230,39 @@ fn a_lock_that_is_waited_for_is_canceled() {
     });
 }
 
+/// Its gateway takes the session for ended by the commit, and an older transaction keeps it from saying so.
+#[test]
+fn a_first_step_that_comes_behind_the_commit_begins_nothing() {
+    for fates in [&[Fate::Held][..], &[Fate::AnswerLost, Fate::Held][..]] {
+        let world = World::new(37);
+        let db = world.open(DbConfig::default());
+        let (line, executor, fates) = (Arc::clone(&world.line), Arc::clone(&world.executor), fates.to_vec());
+        world.executor.run(async move {
+            let runtime = Tasks(executor);
+            let mut older = db.begin(TxnOptions { session: 1, ..TxnOptions::default() });
+            older.get_for_update(b"c").await.expect("free");
+            let cancel = CancelToken::default();
+            let mut txn =
+                db.begin(TxnOptions { session: 2, cancel: cancel.clone(), ..TxnOptions::default() });
+            line.set_fates(&fates);
+            let cancels = async {
+                runtime.sleep(Duration::from_millis(50)).await;
+                cancel.cancel();
+            };
+            let (locked, ()) = futures_util::join!(txn.get_for_update(b"a"), cancels);
+            assert!(matches!(locked, Err(TxnError::Canceled)), "{locked:?}");
+            cancel.reset();
+            put(&mut txn, "b", "1").await;
+            let committed = txn.commit().await;
+            assert!(matches!(committed, Err(TxnError::Retry { .. })), "{committed:?}");
+            line.deliver();
+            runtime.sleep(Duration::from_millis(50)).await;
+            assert_eq!(line.server().describe_locks(), "c: 1=X\n", "{fates:?}");
+            older.rollback().await;
+        });
+    }
+}
+
 /// What was read does not fit into the message of the commit.
 #[test]
 fn many_reads_are_staged() {
