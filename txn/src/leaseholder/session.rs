@@ -214,7 +214,13 @@ impl Gateways {
                 entry.sessions.insert(txn.number, Arc::clone(&session));
                 Lookup::Session(session)
             }
-            _ => Lookup::Nothing,
+            _ => {
+                if txn.step > 1 {
+                    // Its gateway may send nothing more: a first step that was given up, and comes late, must begin nothing.
+                    entry.ended.add(txn.number);
+                }
+                Lookup::Nothing
+            }
         }
     }
 
@@ -234,10 +240,11 @@ impl Gateways {
         Err(Over(kept.expect("it has done nothing").locks))
     }
 
-    /// A session lacks a step: it is none. Returns what it was.
+    /// A session lacks a step: it is none, nor is it begun again. Returns what it was.
     pub fn lost(&self, gateway: Gateway, number: u64) -> Option<Arc<Session>> {
         let mut known = self.known.lock();
         let entry = known.get_mut(&gateway.node).filter(|known| known.incarnation == gateway.incarnation)?;
+        entry.ended.add(number);
         entry.sessions.remove(&number)
     }
 
