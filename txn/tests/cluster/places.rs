@@ -398,22 +398,50 @@ fn a_snapshot_that_a_leaseholder_had_no_say_in_has_what_that_acknowledged_before
     }
 }
 
+/// Only the nodes 0 and 1 start again. Nobody is there to tell of the crew of "k": its keys pass for the first one's, whose leaseholder
+/// lacks them. Returns the node of that.
+async fn forget_a_crew(cluster: &Cluster) -> usize {
+    seat_all(cluster).await;
+    at(cluster, 0, |db| put_all(db, Isolation::Serializable, "1".into())).await.expect("written");
+    cluster.sleep_ms(500).await;
+    for node in 0..5 {
+        at(cluster, node, |db| async move { db.store().flush().await }).await.expect("flushes");
+        cluster.crash(node);
+    }
+    for node in 0..2 {
+        cluster.start(node).await;
+    }
+    cluster.server_of(b"a", 3_000).await
+}
+
+/// It has gone back to a savepoint, but its record would still have to be where that key is.
+#[test]
+fn a_large_transaction_whose_first_key_was_refused_has_to_run_again() {
+    let cluster = five(0);
+    cluster.run(async {
+        let here = forget_a_crew(&cluster).await;
+        let there = 1 - here;
+        cluster.server_of(b"t", 3_000).await;
+        for (node, written) in [(there, None), (there, Some("a")), (here, Some("a")), (here, Some("t"))] {
+            let mut txn = cluster.db(node).expect("it runs").begin(TxnOptions::default());
+            assert_eq!(txn.get_for_update(b"a").await.expect("free"), Some(bytes("1")));
+            let savepoint = txn.savepoint();
+            assert!(is_retried(&txn.insert_new(vec![(bytes("l"), bytes("2"))]).await));
+            txn.rollback_to(savepoint).await.expect("it has its session");
+            if let Some(key) = written {
+                txn.put(bytes(key), bytes("2")).await.expect("buffered");
+            }
+            let outcome = txn.commit().await;
+            assert!(is_retried(&outcome), "{node}, {written:?}: {outcome:?}");
+        }
+    });
+}
+
 #[test]
 fn a_gateway_that_does_not_know_whose_keys_are_is_refused_by_its_own_leaseholder() {
     let cluster = five(0);
     cluster.run(async {
-        seat_all(&cluster).await;
-        at(&cluster, 0, |db| put_all(db, Isolation::Serializable, "1".into())).await.expect("written");
-        cluster.sleep_ms(500).await;
-        for node in 0..5 {
-            at(&cluster, node, |db| async move { db.store().flush().await }).await.expect("flushes");
-            cluster.crash(node);
-        }
-        for node in 0..2 {
-            cluster.start(node).await;
-        }
-        // Nobody is there to tell of the crew of "k": its keys pass for the first one's, whose leaseholder lacks them.
-        let db = cluster.db(cluster.server_of(b"a", 3_000).await).expect("it runs");
+        let db = cluster.db(forget_a_crew(&cluster).await).expect("it runs");
         assert_eq!(db.store().known().find(b"k").map(|range| range.captain()), Some(FIRST_RANGE));
         let begin = || db.begin(TxnOptions::default());
         assert!(is_retried(&begin().get(b"k").await));
