@@ -80,6 +80,8 @@ impl Leaseholder {
         request: CommitIntents<'_>,
     ) -> Result<Timestamp, TxnError> {
         let CommitIntents { holder, node, ignored, isolation, read_ts, locks, reads, patience } = request;
+        // Its first intents may have been refused for another crew's keys, where the record would have to be.
+        self.check_key(&holder.identity.anchor)?;
         let (commit_ts, counted) = self.settle_intents(holder, node).await?;
         let own = Own { holder: Some(holder), ..Own::default() };
         self.confirm_locks(locks, commit_ts, patience.cancel).await?;

@@ -517,6 +517,8 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<Timestamp, TxnError> {
         self.lease()?;
+        // As in [`Leaseholder::commit_intents`].
+        self.check_key(&prepared.identity.anchor)?;
         let held = prepared.take_charge().ok_or_else(changed_leaseholder)?;
         let (sender, outcome) = oneshot::channel();
         let task = decide(Arc::clone(self), Arc::clone(prepared), held, elsewhere, sender);

@@ -735,7 +735,8 @@ impl Leaseholder {
         commit: wire::CommitIntents,
     ) -> Result<Outcome, TxnError> {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
-        let holder = step.session.holder().ok_or_else(malformed)?;
+        // All its intents may have been refused.
+        let holder = step.session.holder().ok_or_else(changed_leaseholder)?;
         let Kept { locks, reads, .. } = step.kept;
         self.check_unwarned(locks, holder.written_bounds().as_ref().map(|(first, last)| (first, last)))?;
         self.add_reads(reads, &commit.reads);
@@ -761,7 +762,7 @@ impl Leaseholder {
         let Kept { locks, reads, prepared, .. } = step.kept;
         self.add_reads(reads, &commit.reads);
         if are_laid {
-            let holder = step.session.holder().ok_or_else(malformed)?;
+            let holder = step.session.holder().ok_or_else(changed_leaseholder)?;
             let (made, ts) = self.prepare_intents(&holder, step.node, intervals(&ignored)).await?;
             *prepared = Some(made);
             return Ok(Outcome::Prepared(ts.0));
