@@ -90,6 +90,28 @@ fn crews_become_one_wherever_they_are_led_and_whoever_asks() {
 }
 
 #[test]
+fn no_task_outlives_its_crew() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let are_for = async |crews: usize| {
+            cluster.sleep_ms(2_000).await;
+            for name in ["tenures", "announcements"] {
+                assert_eq!(cluster.running(name), crews * NODES, "{name}");
+            }
+        };
+        are_for(1).await;
+        // The same range is the captain each time.
+        for end in ["m", "p"] {
+            lead_apart(&cluster, leader, "k", end).await;
+            are_for(2).await;
+            merge(&cluster, leader, end).await;
+            are_for(1).await;
+        }
+    });
+}
+
+#[test]
 fn a_crew_that_was_left_half_made_is_finished_by_who_asks_again() {
     let cluster = Cluster::new(1, DbConfig::default());
     cluster.run(async {

@@ -30,16 +30,25 @@ pub struct Cluster {
     /// Frames of requests and their answers that each node has sent to each.
     sent: Vec<Arc<Mutex<[u64; NODES]>>>,
     /// The names of the tasks that the nodes have given their workers.
-    pub spawned: Arc<Mutex<Vec<&'static str>>>,
+    pub spawned: Names,
+    /// Those of the tasks that have come to their end.
+    ended: Names,
 }
 
-/// A node's runtime, which notes them.
-struct Noting(Arc<dyn Runtime>, Arc<Mutex<Vec<&'static str>>>);
+type Names = Arc<Mutex<Vec<&'static str>>>;
+
+/// A node's runtime, which notes both.
+struct Noting(Arc<dyn Runtime>, Names, Names);
 
 impl Runtime for Noting {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         self.1.lock().push(name);
-        self.0.spawn(name, task);
+        let ended = Arc::clone(&self.2);
+        let noted = async move {
+            task.await;
+            ended.lock().push(name);
+        };
+        self.0.spawn(name, Box::pin(noted));
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
@@ -89,6 +98,7 @@ impl Cluster {
             crashes: Cell::new(0),
             sent: (0..nodes).map(|_| Arc::default()).collect(),
             spawned: Arc::default(),
+            ended: Arc::default(),
         }
     }
 
@@ -114,7 +124,7 @@ impl Cluster {
         let machine = &self.machines[node];
         let transport = Counting(self.network.endpoint(id(node), &machine.env), Arc::clone(&self.sent[node]));
         let mut env = machine.env.seams_with(Arc::new(transport));
-        env.runtime = Arc::new(Noting(env.runtime, Arc::clone(&self.spawned)));
+        env.runtime = Arc::new(Noting(env.runtime, Arc::clone(&self.spawned), Arc::clone(&self.ended)));
         let voters = self.founded_with[node].clone();
         let founding = Founding { cluster: Some([7; 16]), store: id(node), voters };
         let store =
@@ -258,6 +268,12 @@ impl Cluster {
     /// Frames of requests and answers that one node has sent to another since [`Cluster::requests`] has last counted its own.
     pub fn frames(&self, from: usize, to: usize) -> u64 {
         self.sent[from].lock()[to]
+    }
+
+    /// How many tasks of a name there are on all nodes, none of which has crashed.
+    pub fn running(&self, name: &str) -> usize {
+        let count = |names: &Names| names.lock().iter().filter(|noted| **noted == name).count();
+        count(&self.spawned) - count(&self.ended)
     }
 
     pub async fn sleep_ms(&self, ms: u64) {
