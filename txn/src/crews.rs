@@ -36,19 +36,35 @@ pub(crate) struct Crew {
     target: RwLock<Target>,
     /// The way to its leaseholder on another node.
     pub(crate) link: Arc<RemoteLeaseholder>,
-    /// Somebody follows its lease ([`crate::leaseholder::tenure`]).
-    is_followed: AtomicBool,
+    /// To follow its lease ([`crate::leaseholder::tenure`]).
+    pub(crate) following: Duty,
+}
+
+/// What one task does for as long as there is a crew, and another one if its captain is one again.
+#[derive(Default)]
+pub(crate) struct Duty(AtomicBool);
+
+impl Duty {
+    /// The caller sees to it from now on; false: somebody does already.
+    pub(crate) fn take(&self) -> bool {
+        !self.0.swap(true, Ordering::SeqCst)
+    }
+
+    /// Whether who sees to it is rid of it, as the crew `has_ended`.
+    pub(crate) fn is_over(&self, has_ended: impl Fn() -> bool) -> bool {
+        if !has_ended() {
+            return false;
+        }
+        self.0.store(false, Ordering::SeqCst);
+        // It may be back by now, and who has seen that have found the duty taken.
+        has_ended() || !self.take()
+    }
 }
 
 impl Crew {
     pub(crate) fn new(link: Arc<RemoteLeaseholder>) -> Arc<Crew> {
         let target = RwLock::new(Target::Remote(Arc::clone(&link)));
-        Arc::new(Crew { captain: link.captain(), target, link, is_followed: AtomicBool::new(false) })
-    }
-
-    /// Its lease is followed from now on; false: it was before.
-    pub(crate) fn begins_to_be_followed(&self) -> bool {
-        !self.is_followed.swap(true, Ordering::SeqCst)
+        Arc::new(Crew { captain: link.captain(), target, link, following: Duty::default() })
     }
 
     /// Where requests go now.
@@ -213,7 +229,7 @@ impl Db {
 
     /// The leaseholders on this node.
     pub(crate) fn leaseholders(&self) -> Vec<Arc<Leaseholder>> {
-        let others = self.others.read();
-        std::iter::once(&self.first).chain(others.values()).filter_map(|crew| crew.leaseholder()).collect()
+        let first = self.first.leaseholder();
+        first.into_iter().chain(self.others_here.read().values().map(Arc::clone)).collect()
     }
 }

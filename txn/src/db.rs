@@ -184,7 +184,9 @@ pub struct Db {
     pub(crate) first: Arc<Crew>,
     /// The others, by their captains.
     pub(crate) others: RwLock<BTreeMap<RangeId, Arc<Crew>>>,
-    /// There are some. Set before a leaseholder without all keys is asked for anything.
+    /// Those of their leaseholders that are on this node: who looks at these passes no crews that have ended.
+    pub(crate) others_here: RwLock<BTreeMap<RangeId, Arc<Leaseholder>>>,
+    /// There are other crews. Set before a leaseholder without all keys is asked for anything.
     pub(crate) is_apart: AtomicBool,
     /// What is known of their watches.
     pub(crate) covered: Mutex<Covered>,
@@ -260,6 +262,7 @@ impl Db {
             node,
             first: Crew::new(link),
             others: RwLock::default(),
+            others_here: RwLock::default(),
             is_apart: AtomicBool::new(false),
             covered: Mutex::default(),
             sizes: Mutex::default(),
@@ -645,12 +648,9 @@ impl Db {
     /// node's leaseholders know.
     #[inline]
     pub fn has_closed(&self) -> bool {
-        let has_closed = |crew: &Arc<Crew>| {
-            crew.with_target(
-                |target| matches!(target, Target::Local(leaseholder) if leaseholder.locks.has_closed()),
-            )
-        };
-        has_closed(&self.first) || self.is_apart() && self.others.read().values().any(has_closed)
+        let has_closed = |leaseholder: &Arc<Leaseholder>| leaseholder.locks.has_closed();
+        self.first.with_target(|target| matches!(target, Target::Local(first) if has_closed(first)))
+            || self.is_apart() && self.others_here.read().values().any(has_closed)
     }
 
     /// The locks in this node's memory, held or waited for: those of all nodes' transactions while it has the lease.

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::follower::{self, Near};
 use super::open_sessions::{OpenSessions, SentStep, leaves_session};
+use crate::crews::Duty;
 use crate::errands::Errands;
 use crate::leaseholder::admit::unless_canceled;
 use crate::leaseholder::commit::{TxnIdentity, changed_leaseholder};
@@ -67,6 +68,7 @@ pub struct RemoteLeaseholder {
     announcements: AtomicU64,
     /// What was announced last: oldest read and oldest transaction.
     announced: Mutex<(u64, u64)>,
+    announcing: Duty,
     sessions: Mutex<OpenSessions>,
     gc_threshold: AtomicU64,
     follower_reads: AtomicU64,
@@ -174,6 +176,7 @@ impl RemoteLeaseholder {
             announcements: AtomicU64::new(0),
             // On a cluster it differs from all that can be. So a leaseholder hears of this life, and ends what the last one has left.
             announced: Mutex::new((0, u64::from(store.is_alone()))),
+            announcing: Duty::default(),
             sessions: Mutex::default(),
             gc_threshold: AtomicU64::new(0),
             follower_reads: AtomicU64::new(0),
@@ -182,9 +185,15 @@ impl RemoteLeaseholder {
             live: LiveTxns::default(),
             store,
         });
-        let task = announce(Arc::downgrade(&link));
-        link.store.env().runtime.spawn("announcements", Box::pin(task));
+        link.keep_announcing();
         link
+    }
+
+    /// Has the background announce until the crew has ended, unless it does.
+    pub(crate) fn keep_announcing(self: &Arc<RemoteLeaseholder>) {
+        if self.announcing.take() {
+            self.store.env().runtime.spawn("announcements", Box::pin(announce(Arc::downgrade(self))));
+        }
     }
 
     /// The range whose lease it has.
@@ -617,6 +626,9 @@ async fn announce(link: Weak<RemoteLeaseholder>) {
         let Some(env) = link.upgrade().map(|link| link.store.env().clone()) else { return };
         env.runtime.sleep(ANNOUNCE_EVERY).await;
         let Some(link) = link.upgrade() else { return };
+        if link.announcing.is_over(|| link.has_ended()) {
+            return;
+        }
         let announced = *link.announced.lock();
         let oldest_read = link.live.oldest().0;
         let has_something = oldest_read != 0 || !link.sessions.lock().is_empty();

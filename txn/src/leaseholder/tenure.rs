@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
+use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{BlocksFrom, Boundary, Lease, LeaseChanges, ProposeError, RangeId};
 
 use super::admit::unless_canceled;
@@ -237,6 +238,9 @@ pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(),
         db.is_apart.store(true, Ordering::SeqCst);
         drop(db.crews());
     }
+    if crew.captain != FIRST_RANGE {
+        db.others_here.write().insert(crew.captain, Arc::clone(&leaseholder));
+    }
     crew.turn_to(Target::Local(leaseholder));
     Ok(())
 }
@@ -270,9 +274,12 @@ pub(crate) async fn follow_all(db: Weak<Db>, mut changes: LeaseChanges) {
             surveys = true;
             store.env().runtime.spawn("surveys", Box::pin(keep_surveying(Weak::clone(&db))));
         }
-        for crew in following.crews().into_iter().filter(|crew| crew.begins_to_be_followed()) {
-            let task = follow(Weak::clone(&db), crew.captain, store.lease_changes());
-            store.env().runtime.spawn("tenures", Box::pin(task));
+        for crew in following.crews() {
+            crew.link.keep_announcing();
+            if crew.following.take() {
+                let task = follow(Weak::clone(&db), crew.captain, store.lease_changes());
+                store.env().runtime.spawn("tenures", Box::pin(task));
+            }
         }
         drop(following);
         if !changes.changed().await {
@@ -281,15 +288,20 @@ pub(crate) async fn follow_all(db: Weak<Db>, mut changes: LeaseChanges) {
     }
 }
 
+/// The same of one crew, until that has ended.
 async fn follow(db: Weak<Db>, captain: RangeId, mut changes: LeaseChanges) {
     loop {
         let Some(following) = db.upgrade() else { return };
-        if let Err(error) = take_up(&following, &following.crew(captain)).await {
+        let crew = following.crew(captain);
+        if let Err(error) = take_up(&following, &crew).await {
             tracing::warn!(%error, "a leaseholder could not take up its work; it tries again");
             following.store().env().runtime.sleep(TRY_AGAIN).await;
             continue;
         }
-        drop(following);
+        if crew.leaseholder().is_none() && crew.following.is_over(|| crew.link.has_ended()) {
+            return;
+        }
+        drop((crew, following));
         if !changes.changed().await {
             return;
         }
@@ -308,6 +320,7 @@ async fn take_up(db: &Arc<Db>, crew: &Crew) -> Result<(), TxnError> {
             return Ok(());
         }
         crew.turn_away(&leaseholder);
+        db.others_here.write().remove(&crew.captain);
     }
     let Some(lease) = held else { return Ok(()) };
     if !db.store().supported(crew.captain, lease).await {
