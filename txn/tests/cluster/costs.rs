@@ -149,3 +149,20 @@ fn who_wants_a_key_does_not_wait_for_others_to_share_its_end() {
         }
     });
 }
+
+/// As a node that restarts leaves one, and one that hears no answers two each second.
+#[test]
+fn a_question_for_followed_commits_is_not_kept_for_ever() {
+    let cluster = cluster();
+    cluster.run(async {
+        let (_, db) = lay_out(&cluster, false).await;
+        let known = db.follow(Default::default()).await.expect("a lease is news");
+        tokio::select! {
+            biased;
+            told = db.follow(known) => panic!("nothing was committed: {told:?}"),
+            () = cluster.sleep_ms(1_000) => assert_eq!(cluster.running("request"), 1),
+        }
+        cluster.sleep_ms(30_000).await;
+        assert_eq!(cluster.running("request"), 0);
+    });
+}
