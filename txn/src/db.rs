@@ -502,7 +502,7 @@ impl Db {
     }
 
     /// What was committed into the followed span, once it is not what is `known`; under a new lease at once. It can be read
-    /// then.
+    /// then. A leaseholder on another node also answers when there has long been nothing new.
     pub async fn follow(&self, known: Watch) -> Result<Watch, TxnError> {
         if let Target::Local(leaseholder) = self.target() {
             match leaseholder.follow(known).await {

@@ -249,7 +249,7 @@ pub async fn follow_for_ever(node: Weak<SqlNode>, changed: Arc<Notify>) {
         }
         let db = strong.db().clone();
         drop(strong);
-        // To its end, whoever comes and goes meanwhile: a leaseholder elsewhere keeps each question until there is an answer.
+        // To its end, whoever comes and goes meanwhile: a leaseholder elsewhere keeps each question for a long while.
         let told = db.follow(known).await;
         let Some(strong) = node.upgrade() else { return };
         let read = match told {

@@ -45,6 +45,9 @@ pub const ANSWER_BYTES: usize = 1 << 20;
 /// Bytes counted for a row or point beside key and value.
 pub const ROW_OVERHEAD: usize = 16;
 
+/// For so long another node's question for commits into the followed span waits for one.
+const FOLLOW_FOR: Duration = Duration::from_secs(30);
+
 /// The answer where all went well and nothing is to be told.
 const DONE: Outcome = Outcome::Done(Done {});
 
@@ -205,7 +208,7 @@ impl Leaseholder {
             Body::Warn(warn) => {
                 return self.heed(gateway.node, &warn, &never).await.map(|drawn| Outcome::Drawn(drawn.0));
             }
-            Body::Follow(known) => return self.follow(known.into()).await.map(Outcome::Followed),
+            Body::Follow(known) => return self.serve_follow(known.into()).await.map(Outcome::Followed),
             Body::AskLocks(_) => return Ok(Outcome::Locks(self.locks.list().into())),
             Body::Merge(merge) => return self.merge(&merge.key).await.map(|()| DONE),
             Body::FindCommit(find) if find.lease >= self.lease.sequence => {
@@ -289,6 +292,15 @@ impl Leaseholder {
     pub async fn follow(&self, known: Watch) -> Result<u64, TxnError> {
         let known = (known.lease == self.lease.sequence).then_some(known.count);
         self.unless_over(&CancelToken::default(), self.followed.beyond(known)).await
+    }
+
+    /// The same, or after a while what is known: its asker may be gone, and a node carries out only so many calls at a time.
+    async fn serve_follow(&self, known: Watch) -> Result<u64, TxnError> {
+        tokio::select! {
+            biased;
+            count = self.follow(known) => count,
+            () = self.store.env().runtime.sleep(FOLLOW_FOR) => Ok(known.count),
+        }
     }
 
     /// Draws a snapshot: above all that was acknowledged before, if the lease lasts.

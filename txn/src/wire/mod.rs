@@ -81,7 +81,7 @@
 //! A gateway that keeps something of a watched span in memory (SQL's catalog) is told with each answer how much others
 //! have committed there, and may ask for a snapshot on the condition that this is still what it knows
 //! ([`crate::leaseholder::watched`], [`crate::Txn::expect`]). Of another span a gateway may ask to be told when there is more: that
-//! question waits for its answer, which a new leaseholder gives at once ([`crate::leaseholder::followed`], [`crate::Db::follow`]).
+//! question waits for its answer, half a minute at most, which a new leaseholder gives at once ([`crate::leaseholder::followed`], [`crate::Db::follow`]).
 //!
 //! # Limits
 //!
