@@ -18,6 +18,8 @@ pub mod node_file;
 pub mod placement;
 pub mod registry;
 pub mod replication;
+#[cfg(test)]
+mod scenes;
 pub mod seats;
 pub mod status;
 
