@@ -297,8 +297,9 @@ impl Keeper {
             return steps;
         }
         let mut steps = nodes.steps(progress);
-        // Who votes anywhere keeps them: by the first crew all stores know whether it is there, and old crews are led only by who has all.
-        steps.removed.retain(|node| !self.votes_in(*node, |crew| crew != captain));
+        // Who votes anywhere keeps them: a change that was begun in some ranges of this crew may have to be ended, by the first crew all
+        // stores know whether it is there, and old crews are led only by who has all.
+        steps.removed.retain(|node| !self.votes_in(*node, |_| true));
         steps
     }
 
