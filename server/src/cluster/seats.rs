@@ -302,6 +302,26 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_leaves_loses_its_replicas_of_crews_that_wait_to_become_one() {
+        let (mut members, absences) = (members(5, 1), absences(5, &[]));
+        members[3].is_leaving = true;
+        let nodes = Nodes { members: &members, absences: &absences };
+        let replica = |store: NodeId| ReplicaProgress {
+            store,
+            replica: store,
+            role: if store == 4 { ReplicaRole::Learner } else { ReplicaRole::Voter },
+            matched: 0,
+            is_close: true,
+            needs_snapshot: false,
+            silent: Some(Duration::ZERO),
+        };
+        // It has just given up its vote there. The crew that waits for the other one goes towards its own seats.
+        let (seats, replicas) = (born(1, 4).remove(0), [1, 2, 3, 4].map(replica));
+        assert_eq!(nodes.steps_towards(&seats, 1, &replicas), Steps { removed: vec![4], ..Steps::default() });
+        assert_eq!(nodes.steps_towards(&seats, 1, &replicas[..3]), Steps::default(), "nor does it get one");
+    }
+
+    #[test]
     fn nothing_moves_or_goes_while_a_voter_is_missed() {
         let (members, mut absences) = (members(5, 1), Absences::new(Duration::from_secs(300)));
         absences.look(0, true, (1..=5).map(|node| (node, node != 2)));
