@@ -165,8 +165,10 @@ impl Nodes<'_> {
         if !is_calm(replicas) {
             return Steps::default();
         }
-        let added = other.learners.iter().copied().filter(|node| role(*node).is_none());
-        let removed = all.filter(|node| !votes(node) && !other.learners.contains(node));
+        // The two may wait for one another for ever, and `other` may be this crew itself: who is to go does not wait with them.
+        let learners = || other.learners.iter().copied().filter(|node| !self.is_unwanted(*node));
+        let added = learners().filter(|node| role(*node).is_none());
+        let removed = all.filter(|node| !votes(node) && !learners().any(|learner| learner == *node));
         Steps { added: added.collect(), removed: removed.collect(), voters: None }
     }
 }
