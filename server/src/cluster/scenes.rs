@@ -8,12 +8,17 @@ use bytes::Bytes;
 use cairn_kv::seam::{NodeId, Runtime};
 use cairn_kv::sim::{Env, Machine, SimNetwork};
 use cairn_raft::command::ReplicaRole;
-use cairn_raft::{Founding, ProposeError, Store, StoreConfig};
+use cairn_raft::{Boundary, Founding, ProposeError, Store, StoreConfig};
 use cairn_txn::{Db, DbConfig};
 
 use super::message::Peer;
+use super::node_file::NodeFile;
 use super::replication::Keeper;
-use super::{FIRST_NODE, RANGE};
+use super::{FIRST_NODE, Opened, Place, RANGE, status};
+use crate::connection::registry::Registry;
+use crate::node::NodeConfig;
+use crate::seams::SystemRng;
+use crate::transport::Links;
 
 /// Where the first range is split.
 const MIDDLE: &[u8] = b"m";
@@ -93,5 +98,38 @@ fn a_node_that_leaves_while_it_has_half_of_the_votes_of_a_dead_one_is_replaced_t
         for range in one.ranges().iter() {
             assert_eq!(range.members(), wanted, "range {}: {mended:?}", range.range);
         }
+    });
+}
+
+#[test]
+fn nobody_has_left_while_a_crew_is_not_heard_of_after_all_nodes_were_down() {
+    let (world, middle) = (World::new(2), Bytes::from_static(MIDDLE));
+    let root = tempfile::tempdir().unwrap();
+    world.outside.block_on(async {
+        let (one, two) = (world.start(1).await, world.start(2).await);
+        world.does(|| one.add_learner(RANGE, 2)).await;
+        world.sleep(1_000).await;
+        one.split_apart(&middle, Boundary::Asked, one.lease(RANGE).unwrap()).await.unwrap();
+        let apart = one.ranges().find(MIDDLE).unwrap().range;
+        world.does(|| one.change_voters(apart, &[2])).await;
+        world.does(|| two.remove_replica(apart, 1)).await;
+        world.does(|| one.remove_replica(RANGE, 2)).await;
+        world.sleep(2_000).await;
+        one.flush().await.unwrap();
+        world.crash(1);
+        world.crash(2);
+        drop((one, two));
+
+        // The second node, which alone has the other crew, stays down.
+        let store = world.start(1).await;
+        world.sleep(5_000).await;
+        let db = Db::open(Arc::clone(&store), DbConfig::default()).await.unwrap();
+        let file = NodeFile::open(root.path()).unwrap();
+        let (clients, config) = (Registry::new(1, Arc::new(SystemRng)), NodeConfig::default());
+        let place = Place::new(file, "a:1".into(), "a:2".into(), Links::default(), clients, &config).0;
+        place.opens(Opened { store, db });
+        let nodes = [status::of_this(&place).await];
+        assert!(nodes[0].has_lease && status::replicas_on(2, &nodes).is_empty());
+        assert!(!status::are_all_told(&nodes), "the second node would pass for decommissioned");
     });
 }
