@@ -163,7 +163,7 @@ pub struct NodeStatus {
     /// How much there is to do under each: entries a second.
     #[prost(uint64, repeated, tag = "14")]
     pub loads: Vec<u64>,
-    /// How many leases there are in the cluster, as far as its replicas say.
+    /// How many leases there are in the cluster at least, as far as it knows.
     #[prost(uint64, tag = "15")]
     pub crews: u64,
 }

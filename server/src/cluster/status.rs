@@ -42,6 +42,12 @@ pub async fn of_this(place: &Place) -> NodeStatus {
             replicas.append(&mut replicas_of(captain, &progress.unwrap_or_default()));
         }
     }
+    // Keys of which nothing was heard are some crew's, whose nodes may all be down. Who has no lease may just have come.
+    let crews = store.map_or(0, |store| {
+        let known = store.known();
+        let misses_one = !captains.is_empty() && known.iter().any(|range| range.generation == 0);
+        known.captains().len() as u64 + u64::from(misses_one)
+    });
     let loads = {
         let loads = place.loads.lock();
         captains.iter().map(|captain| loads.get(captain).copied().unwrap_or(0)).collect()
@@ -62,7 +68,7 @@ pub async fn of_this(place: &Place) -> NodeStatus {
         sessions: place.clients.count() as u64,
         captains,
         loads,
-        crews: store.map_or(0, |store| store.known().captains().len() as u64),
+        crews,
     }
 }
 
