@@ -134,6 +134,32 @@ fn a_snapshot_moves_past_no_schema_change_of_its_own_node() {
     });
 }
 
+/// The search reads the index in the catalog's crew, and the snapshot moves on where it meets the table's.
+#[test]
+fn a_job_that_was_done_since_the_search_found_it_is_not_taken() {
+    let cluster = Cluster::new(4, config());
+    cluster.run(async {
+        let [first, leads, other] = lead_apart(&cluster).await;
+        let mut rival = connect(&cluster, first).await;
+        rival.sql("CREATE TABLE u (id int PRIMARY KEY); CREATE INDEX by_v ON t (v, id)").await;
+        let mut done = 0;
+        for gateway in [leads, other] {
+            let mut worker = connect(&cluster, gateway).await;
+            worker.sql("SET enable_seqscan = off").await;
+            // The index has all that the first one asks for, and leads the second one to rows.
+            for column in ["id", "id * width / 3"] {
+                worker.sql("BEGIN; SELECT id FROM u").await;
+                done += 1;
+                rival.sql(&format!("UPDATE t SET v = 1 WHERE id = {done}")).await;
+                let take =
+                    format!("SELECT {column} FROM t WHERE v = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED");
+                assert_eq!(worker.sql(&take).await, [(done + 1).to_string()], "{take}");
+                worker.sql("COMMIT").await;
+            }
+        }
+    });
+}
+
 /// The table has a fourth column, a constraint and an index from this to the next one. Each row says how many columns there are.
 const TIGHTEN: &str = "ALTER TABLE t ADD COLUMN x int NOT NULL DEFAULT 7; UPDATE t SET width = 4, v = 0; \
     ALTER TABLE t ADD CONSTRAINT natural_v CHECK (v >= 0); CREATE INDEX by_v ON t (v)";
