@@ -181,6 +181,7 @@ pub struct Around {
     left: Left,
     inside: Inside,
     passes_over: bool,
+    searched_at: Option<Timestamp>,
 }
 
 /// Whether statements run inside of another one.
@@ -263,6 +264,8 @@ pub struct Txn {
     pub(crate) remembers_looks: bool,
     /// Reads are not remembered ([`Txn::pass_over`]).
     passes_over: bool,
+    /// Where the first of those was.
+    pub(crate) searched_at: Option<Timestamp>,
     /// How often [`Txn::foresee`] has gone through what was read.
     pub(crate) foreseen: u8,
     /// See [`Txn::refused`].
@@ -311,6 +314,7 @@ impl Txn {
             notes: Vec::new(),
             remembers_looks: false,
             passes_over: false,
+            searched_at: None,
             foreseen: 0,
             refused: None,
             rest: None,
@@ -460,6 +464,7 @@ impl Txn {
             left,
             inside: std::mem::replace(&mut self.inside, inside),
             passes_over: std::mem::take(&mut self.passes_over),
+            searched_at: self.searched_at.take(),
         }
     }
 
@@ -467,7 +472,7 @@ impl Txn {
     pub fn leave_statement(&mut self, around: Around) {
         let was_frozen = std::mem::replace(&mut self.inside, around.inside) == Inside::Frozen;
         self.around.pop();
-        self.passes_over = around.passes_over;
+        (self.passes_over, self.searched_at) = (around.passes_over, around.searched_at);
         self.read_seq = around.left.read_seq;
         self.points.0.clear();
         // What is frozen has read where this one does, also where it was the first of them to read.
@@ -671,11 +676,15 @@ impl Txn {
 
     /// Locks up to `most` of some rows that the running statement has read, in their order, and returns the positions of
     /// those. Rows that others have locked, or have changed since, are passed over: nobody is waited for.
+    ///
+    /// `searched_at`: where the search began that has found them ([`Txn::pass_over`]). The snapshot moves at each further crew,
+    /// and no refresh looks at what a search has read: a row that has changed on the way is [`TxnError::Retry`].
     pub async fn lock_some(
         &mut self,
         keys: &[Bytes],
         strength: LockStrength,
         most: usize,
+        searched_at: Option<Timestamp>,
     ) -> Result<Vec<usize>, TxnError> {
         /// Keys asked for at once.
         const KEYS: usize = 256;
@@ -693,6 +702,12 @@ impl Txn {
             let wanted = Wanted { strength, read_ts, most: left, seq };
             let Parts { participant, asking, locks, .. } = self.parts();
             let mut some = participant.lock_some(&asking, locks, keys, wanted).await?;
+            if let Some(since) = searched_at.filter(|since| *since < read_ts) {
+                let mut locked = some.iter().map(|at| &keys[*at as usize]);
+                if let Some(key) = locked.find(|key| self.was_seen_changed(key, since)) {
+                    return Err(concurrent_update(key));
+                }
+            }
             if strength == LockStrength::KEY_SHARE {
                 let chosen: Vec<Bytes> = some.iter().map(|at| keys[*at as usize].clone()).collect();
                 let exist = self.refer_to(&chosen, Vec::new()).await?;
@@ -707,10 +722,19 @@ impl Txn {
         Ok(found)
     }
 
+    /// Whether a row that was there at `since` has been found otherwise under its lock, at the present side.
+    fn was_seen_changed(&self, key: &[u8], since: Timestamp) -> bool {
+        let seen = self.locks.find(key, KeyHash::of(key)).and_then(|lock| lock.seen.as_ref());
+        // Zero: its deletion is forgotten.
+        self.buffered(key).is_none() && seen.is_some_and(|seen| seen.ts > since || seen.ts.is_zero())
+    }
+
     /// Whether what is read from now on is only searched for rows to lock by [`Txn::lock_some`]: what is passed over does not
     /// matter to anybody. So it is not remembered as read, and rows that are just being changed may be missing.
-    pub fn pass_over(&mut self, passes: bool) {
+    /// Returns where the first such read was since this was last called.
+    pub fn pass_over(&mut self, passes: bool) -> Option<Timestamp> {
         self.passes_over = passes;
+        self.searched_at.take()
     }
 
     /// Whether that is so.

@@ -55,6 +55,8 @@ struct LockRows {
     left: Option<usize>,
     /// Where a search reads.
     read_ts: Option<Timestamp>,
+    /// Where it began to: the snapshot may have moved on at another crew.
+    searched_at: Option<Timestamp>,
 }
 
 impl Plan for Arc<LockRowsPlan> {
@@ -65,6 +67,7 @@ impl Plan for Arc<LockRowsPlan> {
             rest: None,
             left: None,
             read_ts: None,
+            searched_at: None,
         })
     }
 }
@@ -148,6 +151,7 @@ impl LockRowsPlan {
         batch: &Batch,
         from: usize,
         most: usize,
+        searched_at: Option<Timestamp>,
     ) -> Result<Vec<usize>> {
         let strength = match self.strength {
             RowLock::KeyShare => LockStrength::KEY_SHARE,
@@ -157,7 +161,7 @@ impl LockRowsPlan {
         };
         let rows = (from..batch.len()).filter_map(|i| Some((i, self.key(batch, i)?)));
         let (rows, keys): (Vec<usize>, Vec<Bytes>) = rows.unzip();
-        let free = cx.txn.lock_some(&keys, strength, most).await?;
+        let free = cx.txn.lock_some(&keys, strength, most, searched_at).await?;
         let mut locked = Vec::with_capacity(free.len());
         for at in free {
             // One that somebody is just referring to stays locked, though it is passed over.
@@ -179,7 +183,7 @@ impl LockRows {
         }
         cx.txn.pass_over(true);
         let batch = self.input.next(cx).await;
-        cx.txn.pass_over(false);
+        self.searched_at = self.searched_at.or(cx.txn.pass_over(false));
         self.read_ts = cx.txn.drawn();
         batch
     }
@@ -221,7 +225,7 @@ impl Operator for LockRows {
                 let plan = self.plan.clone();
                 let (locked, to) = match plan.wait {
                     LockWait::SkipLocked => {
-                        let free = plan.lock_free(cx, &batch, from, most).await?;
+                        let free = plan.lock_free(cx, &batch, from, most, self.searched_at).await?;
                         let to = if free.len() < most { batch.len() } else { free[free.len() - 1] + 1 };
                         let selection = free.iter().map(|i| batch.physical(*i) as u32).collect();
                         (Batch { selection: Some(selection), ..batch.clone() }, to)

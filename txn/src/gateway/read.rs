@@ -261,6 +261,8 @@ impl Txn {
         } else if self.remembers_looks {
             let (at, seq) = (self.read_ts, self.write_seq);
             self.reads.add_look(Look { start: start.clone(), end: end.clone(), at, seq });
+        } else if self.passes_over() {
+            self.searched_at.get_or_insert(self.read_ts);
         }
         Ok(resume)
     }
@@ -280,6 +282,8 @@ impl Txn {
             self.statement_has_read = true;
             if self.remembers_reads() {
                 self.reads.add_point(key, hash, found.stamp);
+            } else if self.passes_over() {
+                self.searched_at.get_or_insert(self.read_ts);
             }
         }
         Ok(found.exists)
@@ -287,7 +291,7 @@ impl Txn {
 
     /// What the transaction itself wrote to `key` and did not write out yet, as its reads see it.
     #[inline]
-    pub(super) fn buffered(&self, key: &[u8]) -> Option<&Written> {
+    pub(crate) fn buffered(&self, key: &[u8]) -> Option<&Written> {
         if self.buffer.is_empty() { None } else { self.buffer.get(key, self.read_seq) }
     }
 

@@ -53,9 +53,9 @@ async fn take(txn: &mut Txn) -> Result<Option<u32>, TxnError> {
         true
     };
     txn.get_many(&keys, &mut see).await?;
-    txn.pass_over(false);
+    let searched_at = txn.pass_over(false);
     let rows: Vec<_> = found.iter().map(|position| keys[*position].clone()).collect();
-    let locked = txn.lock_some(&rows, LockStrength::Exclusive, 1).await?;
+    let locked = txn.lock_some(&rows, LockStrength::Exclusive, 1, searched_at).await?;
     Ok(locked.first().map(|at| jobs[found[*at]]))
 }
 
