@@ -160,6 +160,31 @@ fn a_job_that_was_done_since_the_search_found_it_is_not_taken() {
     });
 }
 
+/// That lock lets others change the row.
+#[test]
+fn what_is_read_for_key_share_among_free_rows_counts_as_read() {
+    let cluster = Cluster::new(5, config());
+    cluster.run(async {
+        let [first, _, other] = lead_apart(&cluster).await;
+        let (mut rival, mut reader) = (connect(&cluster, first).await, connect(&cluster, other).await);
+        rival.sql("CREATE TABLE u (id int PRIMARY KEY); CREATE INDEX by_v ON t (v, id)").await;
+        reader.sql("SET enable_seqscan = off").await;
+        reader.sql("BEGIN; SELECT id FROM u").await;
+        rival.sql("UPDATE t SET v = 1 WHERE id = 1").await;
+        let read = "SELECT v, width FROM t WHERE v = 0 ORDER BY id LIMIT 1 FOR KEY SHARE SKIP LOCKED";
+        assert_eq!(reader.sql(read).await, ["0|3"]);
+        reader.sql("COMMIT").await;
+
+        // Each changes what the other one has read.
+        reader.sql("BEGIN; SELECT width FROM t WHERE id >= 5 AND id < 6 FOR KEY SHARE SKIP LOCKED").await;
+        rival
+            .sql("BEGIN; SELECT width FROM t WHERE id = 6; UPDATE t SET width = 9 WHERE id = 5; COMMIT")
+            .await;
+        let skewed = reader.run("UPDATE t SET width = 9 WHERE id = 6; COMMIT").await;
+        assert_eq!(skewed.err().map(|error| error.state()), Some(SqlState::SERIALIZATION_FAILURE));
+    });
+}
+
 /// The table has a fourth column, a constraint and an index from this to the next one. Each row says how many columns there are.
 const TIGHTEN: &str = "ALTER TABLE t ADD COLUMN x int NOT NULL DEFAULT 7; UPDATE t SET width = 4, v = 0; \
     ALTER TABLE t ADD CONSTRAINT natural_v CHECK (v >= 0); CREATE INDEX by_v ON t (v)";
