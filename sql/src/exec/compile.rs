@@ -33,7 +33,7 @@ use super::with::{TableOfWithPlan, WithPlan};
 use super::writer::TableWriter;
 use super::{Plan, PlanRef};
 use crate::Result;
-use crate::ast::LockWait;
+use crate::ast::{LockWait, RowLock};
 use crate::catalog::{Oid, TableDesc};
 use crate::expr::{Program, Scalar};
 use crate::func::Body;
@@ -558,7 +558,10 @@ impl Compiler<'_> {
                 sequences: sequences(clauses.iter().flat_map(|clause| clause.scalars())),
             })),
             Op::LockRows { input, table, key_column, strength, wait } => Arc::new(Arc::new(LockRowsPlan {
-                is_search: *wait == LockWait::SkipLocked && is_search(input),
+                // Others may change a row whose key is shared: only its read says what it was.
+                is_search: *wait == LockWait::SkipLocked
+                    && *strength != RowLock::KeyShare
+                    && is_search(input),
                 input: self.node(input)?,
                 table: table.name.clone(),
                 key_column: *key_column,

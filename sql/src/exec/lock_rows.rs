@@ -40,7 +40,7 @@ pub struct LockRowsPlan {
     pub wait: LockWait,
     /// Whether foreign keys refer to the table.
     pub is_referenced: bool,
-    /// Whether the input reads nothing but the table.
+    /// Whether the input reads nothing but the table, and the lock keeps a row as it is.
     pub is_search: bool,
     /// How many rows are asked for, where that is known.
     pub wanted: Option<Wanted>,
