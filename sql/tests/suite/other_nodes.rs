@@ -3,6 +3,8 @@
 use cairn_sql::SqlState;
 
 use crate::nodes::{Client, with_nodes};
+use crate::sink::Texts;
+use crate::world::Fate;
 
 #[test]
 fn utilities_are_bound_to_what_another_node_has_just_changed() {
@@ -64,6 +66,97 @@ fn a_query_without_tables_goes_by_what_another_node_has_just_changed() {
             assert_eq!(user.sql("TABLE v").await, [n.to_string()]);
             changer.sql(&format!("ALTER SEQUENCE q RESTART {n}")).await;
             assert_eq!(user.sql("SELECT nextval('q')").await, [n.to_string()]);
+        }
+    });
+}
+
+#[test]
+fn names_types_and_rights_are_those_that_another_node_has_just_left() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+        changer.sql("CREATE ROLE ann; CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN small AS int").await;
+        changer.sql("CREATE OPERATOR === (LEFTARG = int, RIGHTARG = int, FUNCTION = int4pl)").await;
+        user.sql("PREPARE echo (text) AS SELECT $1").await;
+        for (change, query, answer) in [
+            ("CREATE TABLE t (a int)", "SELECT to_regclass('t')::text", "t"),
+            ("GRANT SELECT ON t TO ann", "SELECT has_table_privilege('ann', 't', 'SELECT')::text", "true"),
+            ("CREATE TABLE u ()", "EXECUTE echo (to_regclass('u')::text)", "u"),
+            ("CREATE TABLE v ()", "SELECT name::text FROM to_regclass('v') AS name", "v"),
+            ("ALTER TYPE mood ADD VALUE 'glad'", "SELECT enum_last(NULL::mood)::text", "glad"),
+        ] {
+            changer.sql(change).await;
+            assert_eq!(user.sql(query).await, [answer], "{query}");
+        }
+        for (change, query, state) in [
+            ("DROP TABLE t", "SELECT 't'::regclass", SqlState::UNDEFINED_TABLE),
+            ("DROP TYPE mood", "SELECT 'mood'::regtype", SqlState::UNDEFINED_OBJECT),
+            ("ALTER DOMAIN small ADD CHECK (VALUE < 5)", "SELECT '7'::small", SqlState::CHECK_VIOLATION),
+            ("DROP OPERATOR === (int, int)", "SELECT 1 === 2", SqlState::UNDEFINED_FUNCTION),
+        ] {
+            user.sql(query).await;
+            changer.sql(change).await;
+            assert_eq!(user.run(query).await.unwrap_err().state(), state, "{query}");
+        }
+    });
+}
+
+#[test]
+fn a_superuser_is_who_another_node_has_just_made_one() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+        changer.sql("CREATE ROLE ann").await;
+        user.sql("SET ROLE ann").await;
+        for statement in [
+            "SET session_replication_role = origin",
+            "RESET session_replication_role",
+            "SELECT set_config('session_replication_role', 'origin', false)",
+            "CHECKPOINT",
+        ] {
+            changer.sql("ALTER ROLE ann SUPERUSER").await;
+            user.sql(statement).await;
+            changer.sql("ALTER ROLE ann NOSUPERUSER").await;
+            let refused = user.run(statement).await.unwrap_err();
+            assert_eq!(refused.state(), SqlState::INSUFFICIENT_PRIVILEGE, "{statement}");
+        }
+    });
+}
+
+#[test]
+fn a_parameter_names_what_another_node_has_just_made() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+        user.sql("PREPARE named AS SELECT $1::regclass::text").await;
+        changer.sql("CREATE TABLE t ()").await;
+        assert_eq!(user.sql("EXECUTE named ('t')").await, ["t"]);
+
+        changer.sql("CREATE TABLE u ()").await;
+        let mut answers = Texts::default();
+        user.0.bind("", "named", &[], &[Some("u".into())], &[]).await.expect("it is there");
+        user.0.execute("", 0, &mut answers).await.expect("runs");
+        user.0.sync(false, &mut answers).await.expect("ends");
+        assert_eq!(answers.rows, ["u"]);
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_answers_health_checks_and_pools() {
+    with_nodes(1, |world, [_near, far]| async move {
+        let mut user = Client::new(&far, 1);
+        user.sql("PREPARE echo (text) AS SELECT $1").await;
+        world.line.set_always(Some(Fate::Lost));
+        for statement in [
+            "SELECT 1",
+            "SELECT 1 + 1 AS result",
+            "SELECT now(), clock_timestamp(), version(), pg_is_in_recovery(), 'up'::text",
+            "SELECT set_config('application_name', 'pool', false), current_setting('work_mem')",
+            "EXECUTE echo ('up')",
+            "BEGIN; SAVEPOINT s; ROLLBACK TO s; RELEASE s; COMMIT",
+            "BEGIN; ROLLBACK",
+            "SET work_mem = '8MB'; SHOW work_mem; RESET work_mem",
+            "CLOSE ALL; RESET ALL; DEALLOCATE ALL",
+            "SELECT count(*) FROM cairn_internal.ranges",
+        ] {
+            user.sql(statement).await;
         }
     });
 }
