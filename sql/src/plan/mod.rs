@@ -11,6 +11,7 @@ pub mod family;
 pub mod logical;
 pub mod needs;
 pub mod physical;
+pub mod plain;
 pub mod print;
 pub mod readable;
 mod rules;
@@ -214,6 +215,8 @@ pub struct QueryPlan {
     pub changes_rows: bool,
     /// Whether it matters how often it runs.
     pub has_effects: bool,
+    /// Whether its text and the types of its parameters are [`plain`].
+    pub is_plain: bool,
     /// What the rows that it changes have to satisfy.
     pub rules: Arc<Rules>,
     /// Views whose queries are part of it, and tables whose policies are.
@@ -272,7 +275,7 @@ pub fn plan(
             Bound::Query(kind, plan) => (kind, plan),
             Bound::Utility(utility) => return Ok(Planned::Utility(Box::new(utility))),
         };
-        finish(binder, kind, plan, settings)
+        finish(binder, kind, plan, settings, plain::is_plain_query(statement))
     })
 }
 
@@ -284,7 +287,7 @@ pub fn plan_view(
 ) -> Result<Arc<QueryPlan>> {
     let mut binder = Binder::new(catalog, settings, &[]);
     let plan = binder.view_alone(view)?;
-    match finish(binder, QueryKind::Select, plan, settings)? {
+    match finish(binder, QueryKind::Select, plan, settings, false)? {
         Planned::Query(plan) => Ok(plan),
         Planned::Utility(_) => unreachable!("it is a query"),
     }
@@ -295,9 +298,11 @@ fn finish(
     kind: QueryKind,
     plan: logical::Plan,
     settings: &PlanSettings,
+    is_plain: bool,
 ) -> Result<Planned> {
     binder.check_populated()?;
     let parameter_types = binder.finish_parameters()?;
+    let is_plain = is_plain && parameter_types.iter().all(|ty| plain::is_plain_type(ty.kind));
     // What constraints look at is nobody's business, but not what they call.
     let mut needs = std::mem::take(&mut binder.needs);
     let mut changes = BTreeMap::new();
@@ -341,6 +346,7 @@ fn finish(
         locks_rows,
         changes_rows,
         has_effects,
+        is_plain,
         rules: Arc::new(rules),
         views,
         roles,

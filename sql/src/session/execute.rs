@@ -9,6 +9,7 @@ use super::run::TRIES;
 use crate::ast::Execute;
 use crate::catalog::cache::CatalogView;
 use crate::expr::program::evaluate_constant;
+use crate::plan::plain::is_plain;
 use crate::plan::{Planned, bind_arguments};
 use crate::types::{Datum, Type};
 use crate::{Result, SqlError};
@@ -18,7 +19,7 @@ impl Session {
     pub(super) async fn executed(&mut self, execute: &Execute) -> Result<(Arc<Prepared>, Arc<Compiled>)> {
         let name = &execute.name.name;
         let prepared = self.statements.get(name).ok_or_else(|| no_statement(name))?;
-        let compiled = self.compile_prepared(&prepared).await?.ok_or_else(|| no_statement(name))?;
+        let compiled = self.compile_for_values(&prepared).await?.ok_or_else(|| no_statement(name))?;
         match &compiled.planned {
             Planned::Query(_) => Ok((prepared, compiled)),
             Planned::Utility(_) => Err(SqlError::unsupported("EXECUTE of a utility statement")),
@@ -37,8 +38,22 @@ impl Session {
         Ok(())
     }
 
-    /// The values of EXECUTE's arguments, as these types.
+    /// The values of EXECUTE's arguments for a plan, as these types.
     pub(super) async fn execute_arguments(
+        &mut self,
+        execute: &Execute,
+        compiled: &Compiled,
+        types: &[Type],
+    ) -> Result<Arc<[Datum]>> {
+        // They are evaluated before the query has heard of other nodes' changes.
+        if !execute.args.iter().all(is_plain) && self.is_of_present(compiled) {
+            Box::pin(self.node.catch_up(&self.cancel)).await?;
+        }
+        self.evaluate_arguments(execute, types).await
+    }
+
+    /// The same by the catalog as it is in the cache.
+    pub(super) async fn evaluate_arguments(
         &mut self,
         execute: &Execute,
         types: &[Type],

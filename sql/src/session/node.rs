@@ -4,7 +4,8 @@
 //! Those of other nodes are counted by the leaseholder: while its [`Watch`] is the one under which the catalog was
 //! read, there were none. Whoever has locked an object compares them; a statement that reads without locking objects
 //! has its snapshot drawn under the watch ([`cairn_txn::Txn::expect`]); where something is not found, or the catalog
-//! itself is to be read, the leaseholder is asked ([`SqlNode::catch_up`]).
+//! itself is to be read, the leaseholder is asked ([`SqlNode::catch_up`]). So it is for every statement that neither locks nor
+//! reads a table, unless that is known to go by no catalog and no role ([`crate::plan::plain`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

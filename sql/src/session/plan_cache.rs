@@ -66,6 +66,8 @@ pub struct Executable {
     pub writes: bool,
     /// Whether it reads the catalog itself.
     pub reads_catalog: bool,
+    /// Whether it may rest on the catalog or on roles, and on no table's rows, with which it would hear of other nodes' changes.
+    pub is_unconfirmed: bool,
     /// Whether it calls users' routines.
     pub calls: bool,
 }
@@ -92,7 +94,10 @@ impl Executable {
             above(&table).for_each(|family| tables.add(&family.table, strength));
         }
         tables.0.retain(|(table, _)| above(table).next().is_none());
-        let (tables, strengths) = tables.0.into_iter().unzip();
+        let (tables, strengths): (Vec<Arc<TableDesc>>, Vec<LockStrength>) = tables.0.into_iter().unzip();
+        let has_objects = !tables.is_empty() || !plan.sequences.is_empty() || plan.needs.has_routines();
+        let is_local = !has_objects && (plan.is_plain || shows_store(&plan.root));
+        let is_unconfirmed = !is_local && tables.iter().all(|table| table.is_view());
         let calls = plan.rules.call_routines()
             || calls_routines(&plan.root)
             || of_policies().any(|subquery| calls_routines(&subquery.subplan));
@@ -103,6 +108,7 @@ impl Executable {
             tables,
             strengths,
             reads_catalog,
+            is_unconfirmed,
             writes: plan.changes_rows || plan.locks_rows,
             plan: plan.clone(),
         })
@@ -113,12 +119,6 @@ impl Executable {
         let tables = self.tables.iter().map(|table| table.id).zip(self.strengths.iter().copied());
         let sequences: &[Oid] = if goes_on { &self.plan.sequences } else { &[] };
         tables.chain(sequences.iter().copied().zip(std::iter::repeat(LockStrength::RowExclusive)))
-    }
-
-    /// Whether it rests on routines, views or sequences, and on no table's rows, with which it would hear of other nodes' changes.
-    pub fn has_objects_only(&self) -> bool {
-        self.tables.iter().all(|table| table.is_view())
-            && (!self.tables.is_empty() || !self.plan.sequences.is_empty() || self.plan.needs.has_routines())
     }
 
     /// Whether the first thing that it does to its tables, if there is any, is to lock a row.
@@ -185,8 +185,13 @@ impl Tables {
     }
 }
 
+/// Whether a plan reads what lies in the store, which is shown whatever the leaseholder knows, and also when none is reached.
+fn shows_store(node: &Node) -> bool {
+    matches!(&node.op, Op::SystemScan { view, .. } if matches!(view.rows, Rows::Store(_)))
+        || crate::exec::children(node).into_iter().any(shows_store)
+}
+
 fn collect_tables(node: &Node, out: &mut Tables, reads_catalog: &mut bool) {
-    // What lies in the store is shown whatever the leaseholder knows, and also when none is reached.
     *reads_catalog |=
         matches!(&node.op, Op::SystemScan { view, .. } if matches!(view.rows, Rows::Catalog(_)));
     match &node.op {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_txn::{Savepoint, View};
+use cairn_txn::{CancelToken, Savepoint, View};
 
 use super::plan_cache::{Compiled, PlanKey};
 use super::run::Fetch;
@@ -15,6 +15,7 @@ use crate::batch::Batch;
 use crate::exec::{Memory, Operator};
 use crate::expr::EvalContext;
 use crate::parse;
+use crate::plan::plain::is_plain_type;
 use crate::plan::{OutputColumn, Planned, Utility};
 use crate::types::encoding::Way;
 use crate::types::{Datum, Type, parse_text, read_binary};
@@ -235,6 +236,20 @@ impl Session {
         Ok(Some(compiled))
     }
 
+    /// The same for who is about to read values of its parameters. Names and labels among them are looked up before the
+    /// query runs: one that asks the leaseholder then, does so now as well.
+    pub(super) async fn compile_for_values(&mut self, prepared: &Prepared) -> Result<Option<Arc<Compiled>>> {
+        let Some(compiled) = self.compile_prepared(prepared).await? else { return Ok(None) };
+        let asks = compiled.query.as_ref().is_some_and(|query| query.reads_catalog || query.is_unconfirmed);
+        if asks && self.is_of_present(&compiled) && prepared.types.iter().any(|ty| !is_plain_type(ty.kind)) {
+            // At Bind the session's token is still that of the statement before.
+            let never = CancelToken::default();
+            Box::pin(self.node.catch_up(&never)).await?;
+            return Box::pin(self.compile_prepared(prepared)).await;
+        }
+        Ok(Some(compiled))
+    }
+
     /// Bind.
     pub(super) async fn bind_portal(
         &mut self,
@@ -254,7 +269,7 @@ impl Session {
         if let Some(statement) = &prepared.statement {
             self.check_not_failed(statement)?;
         }
-        let compiled = self.compile_prepared(&prepared).await?;
+        let compiled = self.compile_for_values(&prepared).await?;
         let types = compiled.as_ref().map_or(&[][..], |c| c.parameter_types());
         if types.len() != parameters.len() {
             return Err(SqlError::new(
@@ -381,7 +396,8 @@ impl Session {
             Some(Planned::Utility(utility)) => match &**utility {
                 Utility::Execute(execute) => {
                     let (prepared, compiled) = Box::pin(self.executed(execute)).await?;
-                    let params = Box::pin(self.execute_arguments(execute, &prepared.types)).await?;
+                    let params =
+                        Box::pin(self.execute_arguments(execute, &compiled, &prepared.types)).await?;
                     Some((prepared, compiled, params, None))
                 }
                 _ => None,

@@ -108,7 +108,7 @@ impl Session {
             let columns = &index.columns[..row.len()];
             let types: Vec<Type> = elements.iter().take(row.len()).map(|column| column.ty(&table)).collect();
             let name = Ident { name: split.of.name.name.clone(), position: 0 };
-            let values = self.execute_arguments(&Execute { name, args: row.clone() }, &types).await?;
+            let values = self.evaluate_arguments(&Execute { name, args: row.clone() }, &types).await?;
             let mut key = index.prefix.to_vec();
             for (value, column) in values.iter().zip(columns) {
                 key::put_datum(&mut key, value, column.kind, column.descending, column.nulls_first);

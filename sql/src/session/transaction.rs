@@ -587,7 +587,7 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.unlocked = None;
         let reads_only = !executable.writes && !executable.reads_catalog && !executable.calls;
-        let reads_only = reads_only && txn.changes.is_empty() && !executable.has_objects_only();
+        let reads_only = reads_only && txn.changes.is_empty() && !executable.is_unconfirmed;
         if txn.explicit || txn.statements > 0 || !reads_only || self.node.db().has_closed() {
             return false;
         }
@@ -644,7 +644,7 @@ impl Session {
         for (relation, strength) in executable.locks(txn.shared) {
             txn.lock_relation(relation, strength).await?;
         }
-        let hears_nothing = executable.has_objects_only() && executable.locks(txn.shared).next().is_none();
+        let hears_nothing = executable.is_unconfirmed && executable.locks(txn.shared).next().is_none();
         if executable.reads_catalog || hears_nothing && !self.routines.is_inside() {
             Box::pin(node.catch_up(&self.cancel)).await?;
         } else {

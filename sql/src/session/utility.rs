@@ -11,15 +11,16 @@ use super::describe::plan_column;
 use super::explain::{explain, explain_document};
 use super::plan_cache::{Compiled, Executable};
 use super::portal::{no_statement, utility_of};
+use super::role::is_identity;
 use super::run::{Fetch, read_only};
-use super::settings::flatten;
+use super::settings::{Settings, flatten};
 use super::statements::Origin;
 use super::transaction::Transaction;
 use super::view::View;
 use super::{Event, Firing, Outcome, ResultSink, Session, Severity, SqlNode, Work};
 use crate::ast::{
     AlterAction, AlterWord, ColumnStorage, Constraint, DiscardTarget, EventTriggerStatement, ReindexTarget,
-    RoleStatement, RoutineChange, RoutineKind, TransactionModes, Truncate,
+    RoleStatement, RoutineChange, RoutineKind, Set, TransactionModes, Truncate,
 };
 use crate::catalog::cache::CatalogView;
 use crate::catalog::event_trigger::CommandEvent;
@@ -61,7 +62,7 @@ impl Session {
             Some(compiled) => compiled.clone(),
             None => Box::pin(self.compile_statement(&work.statement, &[], None)).await?,
         };
-        if self.asks_for_catalog(&compiled) {
+        if utility_of(&compiled).is_some_and(asks_for_catalog) && self.is_of_present(&compiled) {
             Box::pin(self.node.catch_up(&self.cancel)).await?;
             if compiled.version != self.derived().version {
                 let types = compiled.parameter_types().to_vec();
@@ -102,23 +103,9 @@ impl Session {
         Ok(Outcome::Done)
     }
 
-    /// Whether a client's statement goes by the cached catalog, and would not be bound anew where another node has changed that.
-    fn asks_for_catalog(&self, compiled: &Compiled) -> bool {
-        let is_such = matches!(
-            utility_of(compiled),
-            Some(
-                Utility::Call { .. }
-                    | Utility::Copy(_)
-                    | Utility::CreateTable(_)
-                    | Utility::Declare { .. }
-                    | Utility::Do(_)
-                    | Utility::Explain { .. }
-                    | Utility::Prepare { .. }
-            )
-        );
-        // The past is read without the leaseholder.
-        is_such
-            && !self.routines.is_inside()
+    /// Whether a statement is a client's own, and is not of the past, which is read without the leaseholder.
+    pub(super) fn is_of_present(&self, compiled: &Compiled) -> bool {
+        !self.routines.is_inside()
             && self.txn.as_ref().is_none_or(|txn| txn.past.is_none())
             && compiled.planned.query().is_none_or(|plan| plan.as_of.is_none())
     }
@@ -234,7 +221,7 @@ impl Session {
             }
             Utility::Execute(execute) => {
                 let (prepared, compiled) = self.executed(execute).await?;
-                let params = self.execute_arguments(execute, &prepared.types).await?;
+                let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
                 let fetch = Fetch { described: simple, ..Fetch::ALL };
                 let (tag, _) = self.run_query(&compiled, &prepared, params, fetch, sink).await?;
                 tag.unwrap_or_default()
@@ -504,7 +491,7 @@ impl Session {
                     return Ok(vec!["Utility statements have no plan structure".into()]);
                 };
                 let (prepared, compiled) = self.executed(execute).await?;
-                let params = self.execute_arguments(execute, &prepared.types).await?;
+                let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
                 executed = self.suited(&compiled, &prepared, &params);
                 let Planned::Query(plan) = &executed.planned else {
                     unreachable!("only queries are executed")
@@ -1094,6 +1081,41 @@ impl Means {
             notices: Vec::new(),
             session: None,
         }
+    }
+}
+
+/// Whether the leaseholder is asked for other nodes' changes before a statement is carried out: for all but those that are known
+/// to do without.
+fn asks_for_catalog(utility: &Utility) -> bool {
+    match utility {
+        // They go by the session alone.
+        Utility::Begin(_)
+        | Utility::Commit { .. }
+        | Utility::Rollback { .. }
+        | Utility::Savepoint(_)
+        | Utility::Release(_)
+        | Utility::RollbackTo(_)
+        | Utility::SetTransaction(_)
+        | Utility::SetSnapshot(_)
+        | Utility::SetSessionCharacteristics(_)
+        | Utility::Show(_)
+        | Utility::Reset(None)
+        | Utility::Deallocate(_)
+        | Utility::Fetch(_)
+        | Utility::Close(_)
+        | Utility::Listen(_)
+        | Utility::Unlisten(_)
+        | Utility::Notify(_) => false,
+        // They ask by themselves where they have to, as does a change of who the session is.
+        Utility::Discard(_)
+        | Utility::Execute(_)
+        | Utility::LockTable(_)
+        | Utility::SetConstraints(_)
+        | Utility::ShowRanges(_) => false,
+        Utility::Set(Set { name, .. }) | Utility::Reset(Some(name)) => {
+            !Settings::is_ordinary(name) && !is_identity(name)
+        }
+        _ => true,
     }
 }
 

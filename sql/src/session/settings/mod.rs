@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
+use super::role::is_identity;
 use crate::ast::{Isolation, TransactionModes};
 use crate::catalog::absent;
 use crate::parse::quote_identifier;
@@ -29,6 +30,9 @@ use crate::{Result, SqlError, SqlState};
 
 use definition::{DEFINITIONS, Kind, LEVELS};
 use value::{Value, parse, parse_after, parse_bool, split_names, time_zone};
+
+/// The setting that only superusers change.
+const FOR_SUPERUSERS: &str = "session_replication_role";
 
 #[derive(Clone, Debug, PartialEq)]
 struct Values {
@@ -185,9 +189,13 @@ impl Settings {
         Encoding::numbered(self.number("client_encoding")).unwrap_or_default()
     }
 
+    /// Whether every role may give a setting any of its values.
+    pub fn is_ordinary(name: &str) -> bool {
+        !is_identity(name) && !name.eq_ignore_ascii_case(FOR_SUPERUSERS)
+    }
+
     /// Fails for a setting that only superusers change.
     pub fn check_right(name: &str, is_superuser: impl FnOnce() -> bool) -> Result<()> {
-        const FOR_SUPERUSERS: &str = "session_replication_role";
         match !name.eq_ignore_ascii_case(FOR_SUPERUSERS) || is_superuser() {
             true => Ok(()),
             false => Err(denied(format!("permission denied to set parameter \"{FOR_SUPERUSERS}\""))),
