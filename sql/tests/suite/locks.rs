@@ -386,6 +386,8 @@ fn what_a_procedure_has_committed_in_its_second_run_is_not_done_in_a_third() {
 #[test]
 fn a_conflict_that_changes_an_answer_is_told_with_all_that_is_known() {
     with_nodes(2, |_, nodes| async move {
+        // Statements of sessions are known at their own nodes.
+        nodes[1].db().set_contacts(vec![1]);
         let mut other = session(&nodes[0], 1);
         sql(&mut other, "CREATE TABLE t (a bigint, b bigint, c bigint, PRIMARY KEY (a, b))").await;
         sql(&mut other, "INSERT INTO t VALUES (1, 2, 0)").await;
@@ -400,12 +402,7 @@ fn a_conflict_that_changes_an_answer_is_told_with_all_that_is_known() {
             let told = "40001: could not serialize access due to concurrent update; \
                         Key (a, b)=(1, 2) of table \"t\" was changed by session 1";
             assert!(lost.starts_with(told), "{lost}");
-            // Statements of sessions are known at their own nodes.
-            assert_eq!(
-                lost.contains("whose statement was: UPDATE t SET c = c + "),
-                Arc::ptr_eq(node, &nodes[0]),
-                "{lost}"
-            );
+            assert!(lost.contains("whose statement was: UPDATE t SET c = c + "), "{lost}");
             // It rests as a whole on what has changed.
             assert!(attempt(&mut one, "ROLLBACK TO s").await.expect_err("lost").starts_with("40001"));
             assert!(attempt(&mut one, "SELECT 1").await.expect_err("lost").starts_with("25P02"));
