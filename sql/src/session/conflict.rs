@@ -5,15 +5,16 @@ use std::sync::{Arc, Weak};
 use cairn_txn::Isolation;
 use parking_lot::Mutex;
 
-use super::Session;
 use super::plan_cache::Compiled;
+use super::{Session, SqlNode};
 use crate::catalog::dependency::Part;
 use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
 use crate::catalog::system::definition::part_of_key;
-use crate::catalog::{IndexColumn, Oid, TableDesc};
+use crate::catalog::{Catalog, IndexColumn, Oid, TableDesc};
 use crate::error::Conflict;
 use crate::parse;
+use crate::role::Role;
 use crate::storage::DATA;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{PREFIX_LEN, take_datum};
@@ -60,7 +61,7 @@ impl Changes {
     }
 
     /// The last one that may have changed a table.
-    fn find(&self, table: Oid) -> Option<String> {
+    pub fn find(&self, table: Oid) -> Option<String> {
         let known = self.0.lock();
         known.iter().rev().find(|change| change.tables.contains(&table)).map(|change| change.text.clone())
     }
@@ -80,16 +81,19 @@ impl Session {
         is_lost && keeps_snapshot || error.state() == SqlState::DEADLOCK
     }
 
-    /// An error as the client is to see it: of a conflict it says what that was about.
-    pub(super) fn explained(&mut self, mut error: SqlError) -> SqlError {
+    /// Fails the transaction. Returns the error as the client is to see it: of a conflict it says what that was about.
+    pub(super) async fn fail_with(&mut self, mut error: SqlError) -> SqlError {
         let conflict = error.fields_mut().conflict.take();
-        match conflict.and_then(|conflict| self.describe_conflict(&conflict)) {
-            Some(detail) => error.detail(detail),
+        let described = conflict.and_then(|conflict| self.describe_conflict(&conflict));
+        // Before other nodes are asked: nobody is to wait for its locks meanwhile.
+        self.fail().await;
+        match described {
+            Some(described) => error.detail(described.with_winner(&self.node).await),
             None => error,
         }
     }
 
-    fn describe_conflict(&mut self, conflict: &Conflict) -> Option<String> {
+    fn describe_conflict(&mut self, conflict: &Conflict) -> Option<Described> {
         let derived = self.derived();
         let (catalog, text) = (derived.view.catalog.clone(), derived.text.clone());
         let current = derived.view.acting.current.clone();
@@ -111,21 +115,35 @@ impl Session {
         let key = describe_key(&table, position, rest, &text).filter(|_| is_shown);
         let what = key.map_or_else(|| "A row".to_owned(), |key| format!("Key {key}"));
         let what = format!("{what} of table \"{}\" was changed", table.name);
-        let Some(session) = conflict.session else { return Some(format!("{what}.")) };
-        // Those of other nodes are known there.
-        let other = u32::try_from(session).ok().and_then(|id| self.node.session(id));
+        Some(Described { what, table: table.id, winner: conflict.session, catalog, current })
+    }
+}
+
+/// A conflict, as far as the transaction that has lost it knows.
+struct Described {
+    /// Which key was changed.
+    what: String,
+    table: Oid,
+    /// The session that has done so.
+    winner: Option<u64>,
+    catalog: Arc<Catalog>,
+    /// Who is told.
+    current: Arc<Role>,
+}
+
+impl Described {
+    async fn with_winner(self, node: &SqlNode) -> String {
+        let Described { what, table, winner, catalog, current } = self;
+        let Some(session) = winner.and_then(|id| u32::try_from(id).ok()) else { return format!("{what}.") };
+        let change = node.last_change(session, table).await;
         let roles = &catalog.roles;
         let may_see = |user: &str| {
             current.is_superuser || roles.find(user).is_some_and(|role| roles.is_member(current.id, role.id))
         };
-        let statement =
-            other.filter(|other| may_see(&other.user)).and_then(|other| other.changes.find(table.id));
-        Some(match statement {
+        match change.filter(|change| may_see(&change.user)) {
             None => format!("{what} by session {session}."),
-            Some(statement) => {
-                format!("{what} by session {session}, whose statement was: {statement}")
-            }
-        })
+            Some(change) => format!("{what} by session {session}, whose statement was: {}", change.statement),
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use prost::Message;
 use super::past::catalog_of_rights;
 use super::view::View;
 use super::{ConnectionInfo, Encryption, SessionEntry, SqlNode};
-use crate::catalog::oids;
+use crate::catalog::{Oid, oids};
 use crate::role::{Role, Roles, denied};
 use crate::types::network::Inet;
 use crate::{Result, SqlError, SqlState};
@@ -26,6 +26,9 @@ const QUERY_BYTES: usize = 1024;
 
 /// How often it is looked whether a session has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// For so long an error waits to hear of another node's statement.
+const CHANGE_PATIENCE: Duration = Duration::from_millis(100);
 
 /// States of sessions.
 const STATES: [&str; 4] = ["active", "idle", "idle in transaction", "idle in transaction (aborted)"];
@@ -59,17 +62,41 @@ pub struct Signal {
     pub key: Bytes,
 }
 
-/// What a node is asked: to heed a signal, and to tell of its sessions.
+/// What a node is asked: to heed a signal, and to tell of its sessions; or just of one statement.
 #[derive(Clone, PartialEq, ::prost::Message)]
 struct Question {
     #[prost(message, optional, tag = "1")]
     signal: Option<Signal>,
+    #[prost(message, optional, tag = "2")]
+    change: Option<WhichChange>,
+}
+
+/// The last statement of a session that may have changed a table.
+#[derive(Clone, PartialEq, ::prost::Message)]
+struct WhichChange {
+    #[prost(uint32, tag = "1")]
+    session: u32,
+    #[prost(uint32, tag = "2")]
+    table: u32,
+}
+
+/// Such a statement.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ToldChange {
+    /// The role of its session.
+    #[prost(string, tag = "1")]
+    pub user: String,
+    /// As much as is shown.
+    #[prost(string, tag = "2")]
+    pub statement: String,
 }
 
 #[derive(Clone, PartialEq, ::prost::Message)]
 struct Told {
     #[prost(message, repeated, tag = "1")]
     sessions: Vec<ToldSession>,
+    #[prost(message, optional, tag = "2")]
+    change: Option<ToldChange>,
 }
 
 /// A [`SessionEntry`].
@@ -202,19 +229,43 @@ impl ToldSession {
 impl SqlNode {
     /// The sessions of all other nodes by process id. Each node heeds the signal before it tells.
     pub async fn sessions_elsewhere(&self, signal: Option<Signal>) -> BTreeMap<u32, SessionEntry> {
-        let question = Question { signal }.encode_to_vec();
+        let question = Question { signal, change: None }.encode_to_vec();
         let answers = self.db().ask_others(question.into()).await.into_iter();
         let sessions = answers.filter_map(|answer| Told::decode(answer).ok()).flat_map(|told| told.sessions);
         sessions.map(|session| (session.id, session.entry())).collect()
     }
 
-    /// Answers such a question of another node.
+    /// The last statement of a session, at whatever node, that may have changed a table.
+    pub(super) async fn last_change(&self, session: u32, table: Oid) -> Option<ToldChange> {
+        let which = WhichChange { session, table };
+        if let Some(change) = self.own_change(&which) {
+            return Some(change);
+        }
+        let question = Question { signal: None, change: Some(which) }.encode_to_vec();
+        let answers = tokio::select! {
+            biased;
+            answers = self.db().ask_others(question.into()) => answers,
+            () = self.db().store().env().runtime.sleep(CHANGE_PATIENCE) => Vec::new(),
+        };
+        answers.into_iter().find_map(|answer| Told::decode(answer).ok()?.change)
+    }
+
+    fn own_change(&self, which: &WhichChange) -> Option<ToldChange> {
+        let session = self.session(which.session)?;
+        let statement = session.changes.find(which.table)?;
+        Some(ToldChange { user: session.user, statement })
+    }
+
+    /// Answers such questions of another node.
     pub(super) fn tell_of_sessions(&self, question: Bytes) -> Bytes {
-        let Ok(Question { signal }) = Question::decode(question) else { return Bytes::new() };
+        let Ok(Question { signal, change }) = Question::decode(question) else { return Bytes::new() };
+        if let Some(which) = change {
+            return Told { sessions: Vec::new(), change: self.own_change(&which) }.encode_to_vec().into();
+        }
         signal.iter().for_each(|signal| self.heed(signal));
         let sessions = self.sessions();
         let sessions = sessions.iter().map(|(id, session)| ToldSession::new(*id, session)).collect();
-        Told { sessions }.encode_to_vec().into()
+        Told { sessions, change: None }.encode_to_vec().into()
     }
 
     /// Cancels or ends sessions of this node.

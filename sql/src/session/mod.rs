@@ -584,12 +584,6 @@ impl Session {
         }
     }
 
-    async fn fail_with(&mut self, error: SqlError) -> SqlError {
-        let error = self.explained(error);
-        self.fail().await;
-        error
-    }
-
     /// Close of a statement.
     pub fn close_statement(&mut self, name: &str) {
         self.statements.remove(name);
