@@ -46,10 +46,10 @@ pub struct Complete {
 
 /// What the replicas of a store have of the past.
 #[derive(Default)]
-pub(crate) struct Pasts(RwLock<Told>);
+pub(crate) struct Pasts(RwLock<Heard>);
 
 #[derive(Default)]
-struct Told {
+struct Heard {
     ranges: BTreeMap<RangeId, Complete>,
     /// By captain, the lull that was heard of last.
     lulls: BTreeMap<RangeId, Lulled>,
@@ -66,7 +66,7 @@ struct Lulled {
     upto: Timestamp,
 }
 
-impl Told {
+impl Heard {
     fn close(&mut self, range: RangeId, upto: Timestamp) {
         let complete = self.ranges.entry(range).or_insert(Complete { upto, generation: 0 });
         complete.upto = complete.upto.max(upto);
@@ -75,9 +75,9 @@ impl Told {
 
 impl Pasts {
     pub(crate) fn get(&self, range: RangeId) -> Option<Complete> {
-        let told = self.0.read();
-        let own = *told.ranges.get(&range)?;
-        let lulls = told.lulls.values().filter(|lull| lull.ranges.contains(&range));
+        let heard = self.0.read();
+        let own = *heard.ranges.get(&range)?;
+        let lulls = heard.lulls.values().filter(|lull| lull.ranges.contains(&range));
         let upto = lulls.fold(own.upto, |upto, lull| upto.max(lull.upto));
         (!upto.is_zero()).then_some(Complete { upto, ..own })
     }
@@ -93,33 +93,33 @@ impl Pasts {
 
     /// A range that is closed at `upto` is in a lull of a captain's crew.
     fn join(&self, captain: RangeId, id: LullId, range: RangeId, upto: Timestamp) {
-        let mut told = self.0.write();
-        told.close(range, upto);
-        let mut lull = told.lulls.remove(&captain).unwrap_or_default();
+        let mut heard = self.0.write();
+        heard.close(range, upto);
+        let mut lull = heard.lulls.remove(&captain).unwrap_or_default();
         if lull.id != id {
             let ended = std::mem::replace(&mut lull, Lulled { id, ..Lulled::default() });
-            ended.ranges.into_iter().for_each(|range| told.close(range, ended.upto));
+            ended.ranges.into_iter().for_each(|range| heard.close(range, ended.upto));
         }
         lull.ranges.insert(range);
-        told.lulls.insert(captain, lull);
+        heard.lulls.insert(captain, lull);
     }
 
     /// Closes a timestamp in the ranges of a lull; how many that are.
     fn close_lull(&self, captain: RangeId, id: LullId, upto: Timestamp) -> u64 {
-        let mut told = self.0.write();
-        let Some(lull) = told.lulls.get_mut(&captain).filter(|lull| lull.id == id) else { return 0 };
+        let mut heard = self.0.write();
+        let Some(lull) = heard.lulls.get_mut(&captain).filter(|lull| lull.id == id) else { return 0 };
         lull.upto = lull.upto.max(upto);
         lull.ranges.len() as u64
     }
 
     /// The content is about to be another.
     pub(crate) fn exchange(&self, range: RangeId) {
-        let mut told = self.0.write();
-        told.lulls.retain(|_, lull| {
+        let mut heard = self.0.write();
+        heard.lulls.retain(|_, lull| {
             lull.ranges.remove(&range);
             !lull.ranges.is_empty()
         });
-        let complete = told.ranges.entry(range).or_insert(Complete { upto: Timestamp::ZERO, generation: 0 });
+        let complete = heard.ranges.entry(range).or_insert(Complete { upto: Timestamp::ZERO, generation: 0 });
         *complete = Complete { upto: Timestamp::ZERO, generation: complete.generation + 1 };
     }
 }

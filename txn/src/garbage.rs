@@ -142,7 +142,7 @@ pub async fn collect(
     let look = move |engine: &dyn Engine| {
         let found = looked_at.into_iter().map(|(start, end)| {
             let has_history = has_history(engine, &start, &end)?;
-            Ok(Found { has_dead: has_dead_data(engine, &start, &end)?, has_history, start, end })
+            Ok(Litter { has_dead: has_dead_data(engine, &start, &end)?, has_history, start, end })
         });
         found.collect::<cairn_kv::Result<Vec<_>>>()
     };
@@ -151,7 +151,7 @@ pub async fn collect(
     if !found.is_empty() {
         unless_canceled(cancel, flush(leaseholder)).await??;
     }
-    for Found { start, end, has_dead, has_history } in found {
+    for Litter { start, end, has_dead, has_history } in found {
         let work = move |engine: &dyn Engine| {
             // What is superseded takes room since the flush.
             if has_dead || has_dead_data(engine, &start, &end)? {
@@ -169,7 +169,7 @@ pub async fn collect(
 }
 
 /// What VACUUM has found in a span.
-struct Found {
+struct Litter {
     start: Bytes,
     end: Bytes,
     has_dead: bool,

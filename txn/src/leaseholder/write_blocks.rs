@@ -158,15 +158,15 @@ impl Leaseholder {
 }
 
 /// What there is of keys that must be absent.
-struct Found {
+struct Presence {
     /// The first that has a value.
     taken: Option<Bytes>,
     /// None has a version, not even a tombstone.
     fresh: bool,
 }
 
-fn find_taken(engine: &dyn Engine, rows: &[Row]) -> Result<Found, TxnError> {
-    let mut found = Found { taken: None, fresh: true };
+fn find_taken(engine: &dyn Engine, rows: &[Row]) -> Result<Presence, TxnError> {
+    let mut found = Presence { taken: None, fresh: true };
     let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(found) };
     let mut between = engine.iter(Cf::Data, first, &behind(last))?;
     between.seek_to_first();
