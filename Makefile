@@ -6,11 +6,12 @@ STORE ?= cairn-data
 # Where the suite's binaries are.
 BUILT := $(CARGO_TARGET_DIR)/debug
 
-# What `make jepsen` simulates, and how many faults it brings over real processes.
+# What `make jepsen` simulates, how many faults it brings over real processes, and for how long these may then not answer.
 SEED ?= 1000
 SEEDS ?= 10000
 CLUSTER_SEEDS ?= 1000
 FAULTS ?= 100
+GAP_MS ?= 1000
 
 .PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash check fmt clippy
 
@@ -55,7 +56,7 @@ simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and
 	$(BUILT)/cairn-jepsen cluster --apart --seed 21 --seeds 7 --nodes 5 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster --apart --seed 31 --seeds 10 --spares 2 --twice 1 --quiet
 
-jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of processes (FAULTS=number): jepsen-out
+jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of processes (FAULTS=number GAP_MS=longest): jepsen-out
 	.ci/cargo build --release -p cairn-server -p cairn-jepsen
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen sim --seed $(SEED) --seeds $(SEEDS) --twice $(SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
@@ -66,9 +67,9 @@ jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of 
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --together --seed $(SEED) --faults $(FAULTS) --out jepsen-out/together
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --out jepsen-out/apart
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --out jepsen-out/five
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --together --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/together
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/apart
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/five
 
 jepsen-smoke: suite ## three processes, a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
