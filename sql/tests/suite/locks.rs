@@ -414,6 +414,58 @@ fn a_conflict_that_changes_an_answer_is_told_with_all_that_is_known() {
     });
 }
 
+#[test]
+fn a_deadlock_names_what_is_waited_for_as_far_as_the_role_may_know() {
+    with_nodes(2, |world, nodes| async move {
+        let runtime = Tasks(Arc::clone(&world.executor));
+        let mut other = session(&nodes[0], 1);
+        sql(&mut other, "CREATE TABLE t (a bigint PRIMARY KEY, b bigint); INSERT INTO t VALUES (7, 0)").await;
+        sql(&mut other, "CREATE TABLE u (); CREATE ROLE clerk; GRANT UPDATE ON t, u TO clerk").await;
+        let (update, lock) = ("UPDATE t SET b = 1", "LOCK u");
+        let by_number = "SELECT 1::bigint FROM pg_advisory_xact_lock(-5)";
+        let by_pair = "SELECT 1::bigint FROM pg_advisory_xact_lock(1, 2)";
+        // What the loser has, and what it wants; what it is told of each.
+        let cases = [
+            (
+                "postgres",
+                (update, "ShareRowExclusiveLock on key (a)=(7) of table \"t\""),
+                (by_number, "ExclusiveLock on advisory lock -5"),
+            ),
+            (
+                "clerk",
+                (update, "ShareRowExclusiveLock on a row of table \"t\""),
+                (by_pair, "ExclusiveLock on advisory lock (1, 2)"),
+            ),
+            (
+                "clerk",
+                (by_pair, "ExclusiveLock on advisory lock (1, 2)"),
+                (lock, "AccessExclusiveLock on relation \"u\""),
+            ),
+        ];
+        for node in &nodes {
+            for (role, (has, held), (wants, wanted)) in cases {
+                let mut one = session(node, 2);
+                sql(&mut one, "SET cairn.retry_conflicts = off").await;
+                sql(&mut one, &format!("SET ROLE {role}")).await;
+                sql(&mut one, &format!("BEGIN; {has}")).await;
+                sql(&mut other, &format!("BEGIN; {wants}")).await;
+                let closes_circle = async {
+                    runtime.sleep(Duration::from_millis(100)).await;
+                    attempt(&mut one, wants).await
+                };
+                let (_, lost) = futures_util::join!(sql(&mut other, has), closes_circle);
+                let told = format!(
+                    "40P01: deadlock detected; Process 2 waits for {wanted}; blocked by process 1.\n\
+                     Process 1 waits for {held}; blocked by process 2."
+                );
+                assert_eq!(lost, Err(told));
+                sql(&mut other, "ROLLBACK").await;
+                one.close().await;
+            }
+        }
+    });
+}
+
 /// Adds one to both rows as object mappers do, which compute the new value themselves. No statement may fail.
 async fn add_one(session: &mut Session, runtime: &Tasks) {
     sql(session, "BEGIN").await;
