@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use cairn_txn::CONCURRENT_UPDATE;
+use cairn_txn::{CONCURRENT_UPDATE, Cycle};
 
 /// A SQLSTATE: five characters (PostgreSQL appendix A).
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -258,6 +258,8 @@ pub struct Fields {
     pub is_needless: bool,
     /// What was lost, and against whom: set only from `TxnError::Retry`.
     pub conflict: Option<Conflict>,
+    /// Who waits for what: set only from `TxnError::Deadlock`.
+    pub cycle: Option<Cycle>,
 }
 
 /// A key over which a transaction has lost against another one.
@@ -295,6 +297,7 @@ impl SqlError {
             stale: false,
             is_needless: false,
             conflict: None,
+            cycle: None,
         }))
     }
 
@@ -388,7 +391,13 @@ impl From<cairn_txn::TxnError> for SqlError {
                 e
             }
             E::Exists { .. } => SqlError::new(SqlState::UNIQUE_VIOLATION, message),
-            E::Deadlock { cycle } => SqlError::new(SqlState::DEADLOCK, message).detail(cycle),
+            E::Deadlock { cycle } => {
+                // A routine that catches it sees this. Keys may have values that the role must not read: its session names them.
+                let detail = cycle.tell(|_| "a row or an object".to_owned());
+                let mut e = SqlError::new(SqlState::DEADLOCK, message).detail(detail);
+                e.0.cycle = Some(cycle);
+                e
+            }
             E::LockTimeout => SqlError::new(SqlState::LOCK_NOT_AVAILABLE, message),
             E::Canceled => SqlError::new(SqlState::QUERY_CANCELED, message),
             E::Ambiguous(_) => SqlError::new(SqlState::COMPLETION_UNKNOWN, message),

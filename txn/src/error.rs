@@ -1,6 +1,10 @@
 //! Transaction errors, sorted by what the caller does.
 
+use std::fmt;
+
 use bytes::Bytes;
+
+use crate::LockEntry;
 
 /// Why a transaction's operation failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -25,8 +29,8 @@ pub enum TxnError {
     /// This transaction was chosen to break a deadlock (40P01).
     #[error("deadlock detected")]
     Deadlock {
-        /// Who waits for whom, a line each, for DETAIL.
-        cycle: String,
+        /// Who waits for whom.
+        cycle: Cycle,
     },
     /// `lock_timeout` passed (55P03).
     #[error("canceling statement due to lock timeout")]
@@ -65,4 +69,27 @@ pub enum TxnError {
     /// Storage failed or is corrupt (58030, XX001).
     #[error(transparent)]
     Storage(cairn_kv::Error),
+}
+
+/// The requests of a deadlock, first the one that fails: each waits for the session of the next one, and the last for the first.
+#[derive(Clone, Debug)]
+pub struct Cycle(pub Vec<LockEntry>);
+
+impl Cycle {
+    /// A line for each, as in PostgreSQL's DETAIL. What a key stands for is known to the layer above, which has a `name` for it.
+    pub fn tell(&self, name: impl Fn(&[u8]) -> String) -> String {
+        let blockers = self.0.iter().cycle().skip(1);
+        let lines = self.0.iter().zip(blockers).map(|(lock, blocker)| {
+            let (session, by) = (lock.who.session, blocker.who.session);
+            let (strength, what) = (lock.strength.name(), name(&lock.key[..]));
+            format!("Process {session} waits for {strength} on {what}; blocked by process {by}.")
+        });
+        lines.collect::<Vec<_>>().join("\n")
+    }
+}
+
+impl fmt::Display for Cycle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.tell(|key| format!("key {}", key.escape_ascii())))
+    }
 }

@@ -26,7 +26,7 @@ pub mod wire;
 
 pub use closed::FOLLOWER_READ_LAG;
 pub use db::{Db, DbConfig, Faults};
-pub use error::TxnError;
+pub use error::{Cycle, TxnError};
 pub use gateway::progress::Progress;
 pub use gateway::rest::Rest;
 pub use gateway::span_reader::SpanReader;

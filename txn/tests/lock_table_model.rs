@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use cairn_txn::LockStrength;
 use cairn_txn::leaseholder::lock_table::{Attempt, LockTable, Requester, Waiting};
 use cairn_txn::leaseholder::slot::KeyHash;
 use cairn_txn::strength::Strengths;
+use cairn_txn::{Cycle, LockStrength};
 use proptest::prelude::*;
 
 type Owner = u64;
@@ -343,7 +343,6 @@ impl Pair {
                 let expected = match &polled {
                     Poll::Ready(Ok(())) => asked.granted,
                     Poll::Ready(Err(circle)) => {
-                        is_circle(circle)?;
                         is_within(owner, circle)?;
                         asked.failed
                     }
@@ -433,7 +432,6 @@ impl Pair {
                 Answer::Waiting
             }
             Attempt::Deadlock(circle) => {
-                is_circle(&circle)?;
                 is_within(owner, &circle)?;
                 self.model.give_up(owner);
                 Answer::Deadlock
@@ -448,26 +446,10 @@ impl Pair {
     }
 }
 
-/// Whoever fails is part of the circle.
-fn is_within(owner: Owner, circle: &str) -> Result<(), TestCaseError> {
-    prop_assert!(circle.contains(&format!("Session {owner} waits")), "{} fails for {}", owner, circle);
-    Ok(())
-}
-
-/// Each line's blocker is the next line's waiter, all the way round.
-fn is_circle(text: &str) -> Result<(), TestCaseError> {
-    let number = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
-    let lines: Vec<(String, String)> = text
-        .lines()
-        .map(|line| {
-            let words: Vec<&str> = line.split(' ').collect();
-            (number(words[1]), number(words.last().expect("words")))
-        })
-        .collect();
-    prop_assert!(lines.len() > 1, "{}", text);
-    for (position, (_, by)) in lines.iter().enumerate() {
-        prop_assert_eq!(by, &lines[(position + 1) % lines.len()].0, "{}", text);
-    }
+/// Whoever fails is part of the circle, and not alone there.
+fn is_within(owner: Owner, circle: &Cycle) -> Result<(), TestCaseError> {
+    prop_assert!(circle.0.len() > 1, "{}", circle);
+    prop_assert!(circle.0.iter().any(|lock| lock.who.owner == owner), "{} fails for {}", owner, circle);
     Ok(())
 }
 
@@ -523,7 +505,7 @@ fn a_long_queue_costs_its_members_little() {
     let mut waiting: Vec<Waiting> = (3..10_000).map(waits).collect();
     let Attempt::Waiting(holder) = lock(1, 1) else { panic!("it is held") };
     let Attempt::Deadlock(circle) = lock(2, 0) else { panic!("each has what the other wants") };
-    assert_eq!(circle.lines().count(), 2, "{circle}");
+    assert_eq!(circle.0.len(), 2, "{circle}");
     drop(holder);
     while waiting.pop().is_some() {}
     assert_eq!(table.describe(), "k0: 1=X\nk1: 2=X\n");

@@ -361,9 +361,9 @@ fn locks_queue_time_out_and_break_deadlocks() {
             panic!("a deadlock")
         };
         assert_eq!(
-            cycle,
-            "Session 1 waits for ExclusiveLock on key b; blocked by session 3.\n\
-             Session 3 waits for ExclusiveLock on key a; blocked by session 1."
+            cycle.to_string(),
+            "Process 1 waits for ExclusiveLock on key b; blocked by process 3.\n\
+             Process 3 waits for ExclusiveLock on key a; blocked by process 1."
         );
         put(&mut first, "a", "1").await;
         first.commit().await.expect("commit");

@@ -69,6 +69,13 @@ fn key_of(args: &[Datum]) -> Key {
     key
 }
 
+/// The arguments that a key was made of, in words.
+pub(super) fn numbers_of(key: &[u8]) -> Option<String> {
+    let [_, count, number @ ..] = Key::try_from(key).ok()?;
+    let number = i64::from_be_bytes(number);
+    Some(if count == 1 { number.to_string() } else { format!("({}, {})", number >> 32, number as i32) })
+}
+
 fn strength(shared: bool) -> LockStrength {
     if shared { LockStrength::Share } else { LockStrength::Exclusive }
 }

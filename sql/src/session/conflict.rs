@@ -1,10 +1,12 @@
-//! What a client is told of a conflict that it has to see: which key, and who has changed it by which statement.
+//! What a client is told of a conflict that it has to see: which key, and who has changed it by which statement. Of a
+//! deadlock: who waits for what.
 
 use std::sync::{Arc, Weak};
 
 use cairn_txn::Isolation;
 use parking_lot::Mutex;
 
+use super::advisory::numbers_of;
 use super::plan_cache::Compiled;
 use super::{Session, SqlNode};
 use crate::catalog::dependency::Part;
@@ -15,9 +17,9 @@ use crate::catalog::{Catalog, IndexColumn, Oid, TableDesc};
 use crate::error::Conflict;
 use crate::parse;
 use crate::role::Role;
-use crate::storage::DATA;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{PREFIX_LEN, take_datum};
+use crate::storage::{ADVISORY_LOCK, DATA, EXISTENCE_LOCK, NAME_LOCK, NOTIFY_LOCK, OBJECT_LOCK, ids};
 use crate::types::{TextContext, text_of};
 use crate::{SqlError, SqlState};
 
@@ -81,8 +83,13 @@ impl Session {
         is_lost && keeps_snapshot || error.state() == SqlState::DEADLOCK
     }
 
-    /// Fails the transaction. Returns the error as the client is to see it: of a conflict it says what that was about.
+    /// Fails the transaction. Returns the error as the client is to see it: of a conflict or a deadlock it says what that was about.
     pub(super) async fn fail_with(&mut self, mut error: SqlError) -> SqlError {
+        if let Some(cycle) = error.fields_mut().cycle.take() {
+            let reader = self.reader();
+            error =
+                error.detail(cycle.tell(|key| reader.lock(key).unwrap_or_else(|| "an object".to_owned())));
+        }
         let conflict = error.fields_mut().conflict.take();
         let described = conflict.and_then(|conflict| self.describe_conflict(&conflict));
         // Before other nodes are asked: nobody is to wait for its locks meanwhile.
@@ -93,11 +100,33 @@ impl Session {
         }
     }
 
-    fn describe_conflict(&mut self, conflict: &Conflict) -> Option<Described> {
+    fn reader(&mut self) -> Reader {
         let derived = self.derived();
         let (catalog, text) = (derived.view.catalog.clone(), derived.text.clone());
-        let current = derived.view.acting.current.clone();
-        let (prefix, rest) = conflict.key.split_first_chunk::<PREFIX_LEN>()?;
+        Reader { catalog, text, current: derived.view.acting.current.clone() }
+    }
+
+    fn describe_conflict(&mut self, conflict: &Conflict) -> Option<Described> {
+        let reader = self.reader();
+        let (table, key) = reader.row(&conflict.key)?;
+        let what = key.map_or_else(|| "A row".to_owned(), |key| format!("Key {key}"));
+        let what = format!("{what} of table \"{}\" was changed", table.name);
+        Some(Described { what, table: table.id, winner: conflict.session, reader })
+    }
+}
+
+/// Who is told.
+struct Reader {
+    catalog: Arc<Catalog>,
+    text: Arc<TextContext>,
+    current: Arc<Role>,
+}
+
+impl Reader {
+    /// The table that a key is of, and its columns, if the role may read them.
+    fn row(&self, key: &[u8]) -> Option<(Arc<TableDesc>, Option<String>)> {
+        let Reader { catalog, text, current } = self;
+        let (prefix, rest) = key.split_first_chunk::<PREFIX_LEN>()?;
         let [DATA, id @ ..] = *prefix else { return None };
         let index = Oid::from_be_bytes(id);
         let place = |table: &Arc<TableDesc>| {
@@ -112,10 +141,33 @@ impl Session {
         };
         let is_shown = catalog.hold_of_policies(current.id, &table) == Hold::Free
             && (may_read(Part::Whole) || table.indexes[position].columns.iter().all(may_read_part));
-        let key = describe_key(&table, position, rest, &text).filter(|_| is_shown);
-        let what = key.map_or_else(|| "A row".to_owned(), |key| format!("Key {key}"));
-        let what = format!("{what} of table \"{}\" was changed", table.name);
-        Some(Described { what, table: table.id, winner: conflict.session, catalog, current })
+        let key = describe_key(&table, position, rest, text).filter(|_| is_shown);
+        Some((table, key))
+    }
+
+    /// What a key of the lock table stands for; `None`: nothing that this database's catalog has.
+    fn lock(&self, key: &[u8]) -> Option<String> {
+        let (&space, rest) = key.split_first()?;
+        match space {
+            EXISTENCE_LOCK => self.lock(rest),
+            OBJECT_LOCK => {
+                let id = Oid::from_be_bytes(*rest.first_chunk::<4>()?);
+                if id == ids::ROLES {
+                    return Some("the roles".to_owned());
+                }
+                let object = self.catalog.get(id)?;
+                let kind = if object.kind.is_relation() { "relation" } else { object.kind.word() };
+                Some(format!("{kind} \"{}\"", object.name))
+            }
+            NAME_LOCK => Some("the name of a new object".to_owned()),
+            ADVISORY_LOCK => Some(format!("advisory lock {}", numbers_of(key)?)),
+            NOTIFY_LOCK => Some("the queue of notifications".to_owned()),
+            _ => {
+                let (table, key) = self.row(key)?;
+                let what = key.map_or_else(|| "a row".to_owned(), |key| format!("key {key}"));
+                Some(format!("{what} of table \"{}\"", table.name))
+            }
+        }
     }
 }
 
@@ -126,14 +178,12 @@ struct Described {
     table: Oid,
     /// The session that has done so.
     winner: Option<u64>,
-    catalog: Arc<Catalog>,
-    /// Who is told.
-    current: Arc<Role>,
+    reader: Reader,
 }
 
 impl Described {
     async fn with_winner(self, node: &SqlNode) -> String {
-        let Described { what, table, winner, catalog, current } = self;
+        let Described { what, table, winner, reader: Reader { catalog, current, .. } } = self;
         let Some(session) = winner.and_then(|id| u32::try_from(id).ok()) else { return format!("{what}.") };
         let change = node.last_change(session, table).await;
         let roles = &catalog.roles;

@@ -6,12 +6,11 @@
 //! may have waited for long, and look seldom by now; so whoever has closed a circle sees to it that it is broken soon.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use crate::leaseholder::lock_table::LockEntry;
 use crate::wire::NodeId;
-use crate::{CancelToken, Db, TxnError, TxnOptions};
+use crate::{CancelToken, Cycle, Db, TxnError, TxnOptions};
 
 /// For so long nobody looks, and between two looks at most.
 const FIRST_LOOK: Duration = Duration::from_millis(50);
@@ -44,7 +43,7 @@ pub(crate) async fn unless_in_circle<T>(
 }
 
 /// Completes when a session has to break a circle; tells of that.
-async fn find_own(db: &Db, own: Session) -> String {
+async fn find_own(db: &Db, own: Session) -> Cycle {
     let mut pause = FIRST_LOOK;
     loop {
         db.store().env().runtime.sleep(pause).await;
@@ -103,18 +102,8 @@ impl Circle {
         self.0.iter().filter(|((of, other), _)| (*other, *of) > (session, node)).count() as u32
     }
 
-    fn tell(&self) -> String {
-        let mut text = String::new();
-        for (position, ((_, session), lock)) in self.0.iter().enumerate() {
-            let (_, by) = self.0[(position + 1) % self.0.len()].0;
-            let (strength, key) = (lock.strength.name(), lock.key.escape_ascii());
-            let end = if position + 1 < self.0.len() { "\n" } else { "" };
-            let _ = write!(
-                text,
-                "Session {session} waits for {strength} on key {key}; blocked by session {by}.{end}"
-            );
-        }
-        text
+    fn tell(self) -> Cycle {
+        Cycle(self.0.into_iter().map(|(_, lock)| lock).collect())
     }
 }
 
@@ -145,8 +134,8 @@ mod tests {
             let circle = Circle::through(own, &locks).expect("there is one");
             assert_eq!((circle.0.len(), circle.younger_than(own), circle.0[0].0), (3, younger, own));
         }
-        let told = Circle::through((1, 5), &locks).expect("there is one").tell();
-        assert!(told.starts_with("Session 5 waits for"), "{told}");
-        assert!(told.contains("on key t; blocked by session 6.\nSession 6"), "{told}");
+        let told = Circle::through((1, 5), &locks).expect("there is one").tell().to_string();
+        assert!(told.starts_with("Process 5 waits for"), "{told}");
+        assert!(told.contains("on key t; blocked by process 6.\nProcess 6"), "{told}");
     }
 }

@@ -36,9 +36,9 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::slot::KeyHash;
-use crate::LockStrength;
 use crate::strength::Strengths;
 use crate::wire::NodeId;
+use crate::{Cycle, LockStrength};
 
 /// A transaction in the lock table: numbered in order of beginning.
 pub type Owner = u64;
@@ -73,8 +73,8 @@ pub enum Attempt {
     AlreadyHeld,
     /// In the queue.
     Waiting(Waiting),
-    /// Waiting would close a circle, described.
-    Deadlock(String),
+    /// Waiting would close a circle.
+    Deadlock(Cycle),
 }
 
 /// A lock that is held or waited for.
@@ -178,8 +178,8 @@ struct Hold {
 struct Request {
     who: Requester,
     strength: LockStrength,
-    /// Wakes the waiting side: it holds the lock, or fails as part of a circle, described.
-    decided: oneshot::Sender<Result<(), String>>,
+    /// Wakes the waiting side: it holds the lock, or fails as part of a circle.
+    decided: oneshot::Sender<Result<(), Cycle>>,
 }
 
 impl LockTable {
@@ -408,7 +408,7 @@ pub struct Waiting {
     strength: LockStrength,
     /// How it held the lock before, and goes on to when it gives up.
     before: Strengths,
-    receiver: oneshot::Receiver<Result<(), String>>,
+    receiver: oneshot::Receiver<Result<(), Cycle>>,
     done: bool,
 }
 
@@ -419,7 +419,7 @@ impl Waiting {
     }
 
     /// Completes when the lock is held, or with the circle that waiting on would leave closed.
-    pub async fn granted(&mut self) -> Result<(), String> {
+    pub async fn granted(&mut self) -> Result<(), Cycle> {
         let decided =
             (&mut self.receiver).await.expect("a queued request is decided or withdrawn by its waiter");
         self.done = true;

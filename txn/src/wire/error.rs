@@ -2,8 +2,8 @@
 
 use cairn_kv::{Error as KvError, Timestamp};
 
-use super::message::{Failure, FailureKind};
-use crate::TxnError;
+use super::message::{Failure, FailureKind, Locks};
+use crate::{Cycle, TxnError};
 
 impl From<TxnError> for Failure {
     fn from(error: TxnError) -> Failure {
@@ -14,7 +14,9 @@ impl From<TxnError> for Failure {
                 Failure { key, other_session, ..saying(FailureKind::Retry, reason) }
             }
             TxnError::Exists { key } => Failure { key: Some(key), ..of(FailureKind::Exists) },
-            TxnError::Deadlock { cycle } => saying(FailureKind::Deadlock, cycle),
+            TxnError::Deadlock { cycle } => {
+                Failure { cycle: Locks::from(cycle.0).locks, ..of(FailureKind::Deadlock) }
+            }
             TxnError::LockTimeout => of(FailureKind::LockTimeout),
             TxnError::Canceled => of(FailureKind::Canceled),
             TxnError::Ambiguous(reason) => saying(FailureKind::Ambiguous, reason),
@@ -39,11 +41,11 @@ impl From<TxnError> for Failure {
 impl From<Failure> for TxnError {
     fn from(failure: Failure) -> TxnError {
         let kind = failure.kind();
-        let Failure { text, key, other_session, found, known, .. } = failure;
+        let Failure { text, key, other_session, found, known, cycle, .. } = failure;
         match kind {
             FailureKind::Retry => TxnError::Retry { reason: text, key, other_session },
             FailureKind::Exists => TxnError::Exists { key: key.unwrap_or_default() },
-            FailureKind::Deadlock => TxnError::Deadlock { cycle: text },
+            FailureKind::Deadlock => TxnError::Deadlock { cycle: Cycle(Locks { locks: cycle }.into()) },
             FailureKind::LockTimeout => TxnError::LockTimeout,
             FailureKind::Canceled => TxnError::Canceled,
             FailureKind::Ambiguous => TxnError::Ambiguous(text),
@@ -72,17 +74,21 @@ mod tests {
     use prost::Message;
 
     use super::*;
+    use crate::leaseholder::lock_table::Requester;
+    use crate::{LockEntry, LockStrength};
 
     #[test]
     fn every_error_survives_the_way() {
         let key = Bytes::from_static(b"k");
         let text = || String::from("why");
         let (read_ts, threshold) = (Timestamp(3), Timestamp(4));
+        let who = Requester { owner: 1, session: 7, node: 2 };
+        let request = LockEntry { key: key.clone(), who, strength: LockStrength::Share, granted: false };
         let errors = [
             TxnError::Retry { reason: text(), key: Some(key.clone()), other_session: Some(7) },
             TxnError::Retry { reason: text(), key: None, other_session: None },
             TxnError::Exists { key },
-            TxnError::Deadlock { cycle: text() },
+            TxnError::Deadlock { cycle: Cycle(vec![request]) },
             TxnError::LockTimeout,
             TxnError::Canceled,
             TxnError::Ambiguous(text()),

@@ -1160,7 +1160,7 @@ pub struct Failure {
     /// What kind.
     #[prost(enumeration = "FailureKind", tag = "1")]
     pub kind: i32,
-    /// Reason or circle, in words.
+    /// The reason, in words.
     #[prost(string, tag = "2")]
     pub text: String,
     /// The key in conflict.
@@ -1175,4 +1175,7 @@ pub struct Failure {
     /// See there.
     #[prost(fixed64, tag = "6")]
     pub known: u64,
+    /// The requests of a deadlock.
+    #[prost(message, repeated, tag = "7")]
+    pub cycle: Vec<ListedLock>,
 }

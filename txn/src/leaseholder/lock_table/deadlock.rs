@@ -4,9 +4,9 @@
 //! in the queue closes a circle, it need not be broken: somebody is let pass, as PostgreSQL does.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
-use super::{Entry, HashedKey, Inner, Owner, Requester};
+use super::{Entry, HashedKey, Inner, LockEntry, Owner, Requester};
+use crate::Cycle;
 use crate::strength::Strengths;
 
 /// A circle of waiting transactions: each waits for the next one, and the last for the first.
@@ -126,28 +126,13 @@ impl Inner {
     }
 
     /// Tells of a circle.
-    pub(super) fn tell(&self, circle: &Circle) -> String {
+    pub(super) fn tell(&self, circle: &Circle) -> Cycle {
         let requests = circle.owners.iter().filter_map(|owner| {
             let (entry, position) = self.place(*owner)?;
-            Some((&entry.key.0, &entry.queue[position]))
+            let (key, request) = (entry.key.0.clone(), &entry.queue[position]);
+            Some(LockEntry { key, who: request.who, strength: request.strength, granted: false })
         });
-        let requests: Vec<_> = requests.collect();
-        let mut text = String::new();
-        for (position, (key, request)) in requests.iter().enumerate() {
-            let (_, by) = requests[(position + 1) % requests.len()];
-            if position > 0 {
-                text.push('\n');
-            }
-            let _ = write!(
-                text,
-                "Session {} waits for {} on key {}; blocked by session {}.",
-                request.who.session,
-                request.strength.name(),
-                key.escape_ascii(),
-                by.who.session
-            );
-        }
-        text
+        Cycle(requests.collect())
     }
 }
 
