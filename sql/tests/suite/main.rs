@@ -16,6 +16,7 @@ mod operators;
 mod other_nodes;
 mod pipelines;
 mod plan;
+mod ranges;
 mod references;
 mod reruns;
 mod serializability;
