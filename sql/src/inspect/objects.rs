@@ -190,6 +190,27 @@ impl Objects {
         }
     }
 
+    /// Where a range begins or ends: `accounts/7` among rows, `accounts@by_owner/smith` in another index, without columns at the
+    /// beginning of either, and `behind accounts@by_owner` where one has ended and none begins.
+    pub fn bound(&self, key: &[u8]) -> String {
+        if let Some((DATA, id, rest)) = split(key)
+            && let Some((found, index)) = self.indexes.range(..=id).next_back()
+        {
+            let mut place = self.name_of(&index.table);
+            if index.position > 0 {
+                place = format!("{place}@{}", index.table.indexes[index.position].name);
+            }
+            match (*found == id, rest.is_empty()) {
+                (true, true) => return format!("{place}/"),
+                (true, false) => return format!("{place}/{}", self.name(key).key),
+                (false, true) => return format!("behind {place}"),
+                (false, false) => {}
+            }
+        }
+        let named = self.name(key);
+        format!("{}/{}", named.table.unwrap_or_default(), named.key)
+    }
+
     /// The row, or the index entry, that a key and its value are; none: something else.
     pub fn row(&self, key: &[u8], value: &[u8]) -> Result<Option<String>> {
         let Some((DATA, id, rest)) = split(key) else { return Ok(None) };

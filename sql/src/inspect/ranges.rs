@@ -30,13 +30,7 @@ pub(super) fn complete_until(inspected: &Inspected, replica: &ReplicaInfo) -> Ti
 
 fn open(inspected: &Inspected, _: &Wanted) -> Result<Box<dyn StoreRows>> {
     let objects = Objects::read(&*inspected.engine)?;
-    let bound = |key: &[u8]| {
-        if key.is_empty() {
-            return Datum::Null;
-        }
-        let named = objects.name(key);
-        Datum::text(format!("{}/{}", named.table.unwrap_or_default(), named.key))
-    };
+    let bound = |key: &[u8]| if key.is_empty() { Datum::Null } else { Datum::text(objects.bound(key)) };
     let replicas = log_reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage)?;
     let rows = replicas.values().map(|replica| {
         vec![
