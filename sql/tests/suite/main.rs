@@ -9,6 +9,7 @@ mod fingerprint;
 mod index_conditions;
 mod limits;
 mod locks;
+mod long_open;
 mod many_rows;
 mod nodes;
 mod notify;
