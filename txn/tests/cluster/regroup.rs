@@ -355,8 +355,31 @@ fn a_crew_ends_behind_its_table_once_nobody_has_a_lock() {
         txn.commit().await.expect("it was waited for");
         cluster.sleep_ms(20 * LOOK_MS).await;
         assert_eq!(bounds(&cluster, first), ["p0", "q"], "what was asked for stays, though it is empty");
-        assert_eq!(db.store().ranges().firsts(), ["", "n", "p0", "q"].map(bytes));
+        cluster.sleep_ms(20 * LOOK_MS).await;
+        assert_eq!(db.store().ranges().firsts(), ["", "p0", "q"].map(bytes));
     });
+}
+
+/// The range that begins behind it is another crew's.
+#[test]
+fn no_range_is_left_of_a_table_that_was_led_apart() {
+    for away in 0..2 {
+        let cluster = Cluster::new(1, config(Sizing::default()));
+        cluster.run(async {
+            let first = cluster.up().await;
+            let db = cluster.db(first).expect("it runs");
+            cluster.on(first, write(Arc::clone(&db), rows('m', 10), Some("1"))).await.expect("it runs");
+            lead_apart(&cluster, first, "m0005", "n").await;
+            cluster.sleep_ms(4_000).await;
+            let drop_table = |db: Arc<Db>| async move {
+                db.collect_all_garbage(&CancelToken::default()).await?;
+                db.clear_spans(&[(bytes("m"), bytes("n"))]).await
+            };
+            done(&cluster, (first + away) % NODES, drop_table).await;
+            cluster.sleep_ms(60 * LOOK_MS).await;
+            assert_eq!(db.store().ranges().firsts(), [bytes("")], "{away}");
+        });
+    }
 }
 
 #[test]
