@@ -9,7 +9,7 @@ use cairn_kv::Timestamp;
 use cairn_kv::effects::Load;
 use cairn_kv::seam::BoxFuture;
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{RangeId, Store};
+use cairn_raft::{Boundary, RangeId, Store};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::mpsc;
@@ -574,7 +574,7 @@ impl Db {
 
     /// Removes everything in some spans, in all its versions, at once and for good. Each belonged to
     /// something that a transaction gave up at or below [`Db::gc_threshold`], so no read can want it,
-    /// and nothing will be written there again.
+    /// and nothing will be written there again. Nor is a range wanted to begin in one any more, or at its end.
     pub async fn clear_spans(&self, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
         let given_up = self.gc_threshold();
         for (captain, spans) in self.by_crew(spans)? {
@@ -588,7 +588,27 @@ impl Db {
                 }
             }
         }
+        for (_, end) in spans {
+            self.drop_boundary(end).await?;
+        }
         Ok(())
+    }
+
+    /// Lets a range be merged that was asked to begin with the key `at`, as one is behind what is led apart ([`Db::lead_apart`]).
+    async fn drop_boundary(&self, at: &Bytes) -> Result<(), TxnError> {
+        let known = self.store.known();
+        let is_asked =
+            known.find(at).is_some_and(|range| range.start == *at && range.boundary() == Boundary::Asked);
+        if at.is_empty() || !is_asked {
+            return Ok(());
+        }
+        match &self.crew(self.captain_of(at)).target() {
+            Target::Local(leaseholder) => crate::garbage::drop_boundary(leaseholder, at).await,
+            Target::Remote(link) => {
+                let body = Body::DropBoundary(SplitAt { key: at.clone() });
+                link.look(None, body, None, &CancelToken::default()).await.map(|_| ())
+            }
+        }
     }
 
     /// Reads below it fail, as far as this node knows; zero while nothing was collected.

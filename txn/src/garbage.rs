@@ -263,10 +263,15 @@ async fn drop_boundaries(leaseholder: &Leaseholder, spans: &[(Bytes, Bytes)]) ->
     for range in ranges.iter() {
         let is_within = spans.iter().any(|(start, end)| version::in_span(&range.start, start, end));
         if is_within && range.boundary() == Boundary::Asked {
-            leaseholder.store.mark(&range.start, Boundary::Dropped).await.map_err(no_timestamp)?;
+            drop_boundary(leaseholder, &range.start).await?;
         }
     }
     Ok(())
+}
+
+/// The same for the range that begins with the key `at`, if one does.
+pub async fn drop_boundary(leaseholder: &Leaseholder, at: &Bytes) -> Result<(), TxnError> {
+    leaseholder.store.mark(at, Boundary::Dropped).await.map(|_| ()).map_err(no_timestamp)
 }
 
 /// Whether a span has versions, past or present.

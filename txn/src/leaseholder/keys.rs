@@ -77,6 +77,7 @@ impl Keys {
             Body::AskOutcome(asked) => self.have(&asked.identity.anchor),
             Body::AskIntents(asked) => asked.keys.iter().all(|key| self.have(key)),
             Body::Split(split) | Body::SplitApart(split) | Body::Merge(split) => self.have(&split.key),
+            Body::DropBoundary(at) => self.have(&at.key),
             Body::Clear(clear) => span(&clear.span),
             Body::Conclude(conclude) => conclude.words.iter().all(|word| span(&word.span)),
             Body::Warn(warn) => span(&warn.span),

@@ -242,6 +242,7 @@ impl Leaseholder {
                     .await
                     .map(|()| DONE);
             }
+            Body::DropBoundary(at) => return garbage::drop_boundary(self, &at.key).await.map(|()| DONE),
             Body::Cancel(cancel) => {
                 let txn = TxnRef { number: cancel.number, ..TxnRef::default() };
                 if let Lookup::Session(session) = self.gateways.session(gateway, txn, None) {

@@ -53,7 +53,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 50, 51, 55, 60, 61, 70, 71"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 50, 51, 55, 60, 61, 70, 71"
     )]
     pub body: Option<Body>,
 }
@@ -174,6 +174,9 @@ pub enum Body {
     /// No range is to begin there any more.
     #[prost(message, tag = "44")]
     Merge(SplitAt),
+    /// Nobody wants one to begin there any more: it may be merged.
+    #[prost(message, tag = "45")]
+    DropBoundary(SplitAt),
     /// What was committed into the followed span, once it is not this any more.
     #[prost(message, tag = "34")]
     Follow(WatchRef),
