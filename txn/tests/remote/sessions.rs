@@ -263,6 +263,40 @@ fn a_first_step_that_comes_behind_the_commit_begins_nothing() {
     }
 }
 
+/// An older transaction keeps its gateway from saying that it has ended.
+#[test]
+fn a_last_step_that_is_refused_before_it_is_looked_at_leaves_nothing_behind() {
+    for commits in [true, false] {
+        let world = World::new(38);
+        let db = world.open(small());
+        let (line, inside) = (Arc::clone(&world.line), world.clone());
+        world.executor.run(async move {
+            let mut older = db.begin(TxnOptions { session: 1, ..TxnOptions::default() });
+            older.get_for_update(b"c").await.expect("free");
+            let mut txn = db.begin(TxnOptions { session: 2, ..TxnOptions::default() });
+            txn.get_for_update(b"d").await.expect("free");
+            put(&mut txn, "a", "1").await;
+            put(&mut txn, "b", "1").await;
+            if commits {
+                // The rest of the buffer is written ahead of the commit.
+                line.set_fates(&[Fate::Answered]);
+            }
+            // So are the ends that follow, at first.
+            line.set_fates(&[Fate::Refused; 3]);
+            if commits {
+                let committed = txn.commit().await;
+                assert!(matches!(committed, Err(TxnError::Unavailable(_))), "{committed:?}");
+            } else {
+                txn.rollback().await;
+            }
+            Tasks(Arc::clone(&inside.executor)).sleep(Duration::from_millis(300)).await;
+            assert_eq!(line.server().describe_locks(), "c: 1=X\n", "{commits}");
+            assert!(!has_intents(&inside), "{commits}");
+            older.rollback().await;
+        });
+    }
+}
+
 /// What was read does not fit into the message of the commit.
 #[test]
 fn many_reads_are_staged() {

@@ -34,6 +34,8 @@ pub enum Fate {
     AskedAgain,
     /// It is lost, and asked for again, as that.
     FoundLost,
+    /// It is refused before it is looked at, as by who finds its clock too far ahead.
+    Refused,
 }
 
 /// Until it is asked again for what was not answered.
@@ -153,6 +155,7 @@ impl Remote for Line {
             self.delay().await;
             let unknown = || CallError::Unknown("the line says so".into());
             let fate = self.fate();
+            let request = if fate == Fate::Refused { Bytes::from_static(b"\xff") } else { request };
             match fate {
                 Fate::NotSent => return Err(CallError::NotSent("the line says so".into())),
                 Fate::Lost => {
@@ -178,7 +181,7 @@ impl Remote for Line {
                     Tasks(Arc::clone(&self.executor)).sleep(ASKED_AGAIN_AFTER).await;
                 }
                 Fate::Doubled => drop(self.carry_out(node, request.clone(), self.some_time())),
-                Fate::Answered => {}
+                Fate::Answered | Fate::Refused => {}
             }
             let answer = self.carry_out(node, request, Duration::ZERO).await.map_err(|_| unknown())?;
             self.delay().await;
