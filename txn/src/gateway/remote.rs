@@ -106,6 +106,8 @@ pub struct Reply {
 enum Failed {
     /// The leaseholder says that it failed in this way.
     With(TxnError),
+    /// It refuses the request before it looks at it: the session is as it was.
+    Unheard(TxnError),
     /// Not sent, because it is too large.
     TooLarge(TxnError),
     /// It was refused: not executed.
@@ -123,7 +125,7 @@ enum Failed {
 impl From<Failed> for TxnError {
     fn from(failed: Failed) -> TxnError {
         match failed {
-            Failed::With(error) | Failed::TooLarge(error) => error,
+            Failed::With(error) | Failed::Unheard(error) | Failed::TooLarge(error) => error,
             Failed::NoSession | Failed::Elsewhere => changed_leaseholder(),
             Failed::NotSent(reason) | Failed::Unknown(reason) => TxnError::Unavailable(reason),
             Failed::GivenUp => TxnError::Canceled,
@@ -440,9 +442,8 @@ impl RemoteLeaseholder {
                         }
                         reason
                     }
-                    // Refused before it was looked at.
                     Ok(Reply { outcome: Outcome::Failed(failure), lease: 0, .. }) => {
-                        return Err(unknown.map_or(Failed::With(failure.into()), Failed::Unknown));
+                        return Err(unknown.map_or(Failed::Unheard(failure.into()), Failed::Unknown));
                     }
                     Ok(reply) if !self.settle(step, &reply, sent_nanos) => {
                         self.turn_from(node, None);
@@ -845,7 +846,8 @@ impl RemoteSession {
             let end =
                 request_of(Some(txn), Body::End(End { confirm_at: 0, committed, is_unawaited: strays == 0 }));
             let step = SentStep::of(gateway, txn, &end);
-            while let Err(Failed::NotSent(_) | Failed::Unknown(_)) = link.call(Some(&step), end.clone()).await
+            while let Err(Failed::Unheard(_) | Failed::NotSent(_) | Failed::Unknown(_)) =
+                link.call(Some(&step), end.clone()).await
             {
                 link.store.env().runtime.sleep(LONGEST_PAUSE).await;
             }
