@@ -188,6 +188,7 @@ impl Here {
         hash: KeyHash,
         strength: LockStrength,
     ) -> Result<(), TxnError> {
+        self.leaseholder.check_key(key)?;
         let (own, patience) = (self.holder.as_ref(), asking.patience());
         if let Some(taken) = self.leaseholder.lock(self.who, own, key, hash, strength, patience).await? {
             taken.keep();
