@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::cluster::message::{Member, Peer};
 use crate::cluster::{
-    FIRST_NODE, InitOrder, Opened, Place, RANGE, admin, cluster_name, join, registry, replication,
+    FIRST_NODE, InitOrder, Opened, Place, admin, cluster_name, join, registry, replication,
 };
 use crate::connection::gate::Gate;
 use crate::disk::DirectoryDisk;
@@ -131,7 +131,7 @@ impl Opening {
         let (node, cluster) = (me.node, cluster_name(me.cluster));
         let refused = match announced.map_err(|error| cannot(&error.message()))? {
             None => format!("in cluster {cluster}, node {node} has another directory"),
-            Some(member) if member.peer.is_leaving && db.store().descriptor(RANGE).is_none() => format!(
+            Some(member) if member.peer.is_leaving && replication::is_bare(db.store()) => format!(
                 "node {node} has been decommissioned. `cairn node recommission {node}` takes it back into cluster \
                  {cluster}, and an empty directory can join as a new node"
             ),

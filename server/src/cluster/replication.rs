@@ -53,6 +53,11 @@ pub fn led(store: &Store) -> Vec<RangeId> {
     ranges.captains().iter().copied().filter(|captain| store.lease(*captain).is_some()).collect()
 }
 
+/// Whether a store has no replica of any range: a node that is to leave has left then.
+pub fn is_bare(store: &Store) -> bool {
+    store.ranges().iter().next().is_none()
+}
+
 /// Has a store's ranges where they belong.
 pub struct Keeper {
     db: Arc<Db>,
@@ -407,7 +412,7 @@ pub async fn run(place: Arc<Place>) {
             held = lease;
         }
         let has_lease = !led(&opened.store).is_empty();
-        let has_replica = opened.store.ranges().iter().next().is_some();
+        let has_replica = !is_bare(&opened.store);
         if has_lease || !has_replica || rounds % FOLLOWERS_ROUNDS == 0 {
             match registry::members(&opened.db).await {
                 Ok(known) => {
