@@ -398,7 +398,9 @@ pub async fn run(place: Arc<Place>) {
     };
     let mut changes = opened.store.lease_changes();
     let mut keeper = Keeper::new(Arc::clone(&opened.db), place.replace_after);
+    // Until the registry can be read: nodes are counted, this one too.
     let mut members = place.peers();
+    members.push(place.peer());
     let mut rounds = 0;
     let mut held = None;
     let mut last = String::new();
