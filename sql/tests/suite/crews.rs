@@ -185,6 +185,31 @@ fn what_is_read_for_key_share_among_free_rows_counts_as_read() {
     });
 }
 
+/// Who catches the error goes on by what it says.
+#[test]
+fn a_key_that_a_foreign_key_has_missed_counts_as_read() {
+    let cluster = Cluster::new(6, config());
+    cluster.run(async {
+        let [first, _, other] = lead_apart(&cluster).await;
+        let (mut rival, mut clerk) = (connect(&cluster, first).await, connect(&cluster, other).await);
+        rival.sql("CREATE TABLE child (id int REFERENCES t); CREATE TABLE orphans (id int)").await;
+        clerk.sql("BEGIN; SAVEPOINT s").await;
+        let missed = clerk.run("INSERT INTO child VALUES (99)").await;
+        assert_eq!(missed.err().map(|error| error.state()), Some(SqlState::FOREIGN_KEY_VIOLATION));
+        clerk.sql("ROLLBACK TO s").await;
+        rival.sql("BEGIN; SELECT id FROM orphans; INSERT INTO t VALUES (99, 3, 0); COMMIT").await;
+        let skewed = clerk.run("INSERT INTO orphans VALUES (99); COMMIT").await;
+        assert_eq!(skewed.err().map(|error| error.state()), Some(SqlState::SERIALIZATION_FAILURE));
+        clerk.sql("ROLLBACK").await;
+
+        // Nor is one missing that the transaction has seen.
+        clerk.sql("BEGIN; SELECT id FROM t WHERE id = 99").await;
+        rival.sql("DELETE FROM t WHERE id = 99").await;
+        let gone = clerk.run("INSERT INTO child VALUES (99)").await;
+        assert_eq!(gone.err().map(|error| error.state()), Some(SqlState::SERIALIZATION_FAILURE));
+    });
+}
+
 /// The table has a fourth column, a constraint and an index from this to the next one. Each row says how many columns there are.
 const TIGHTEN: &str = "ALTER TABLE t ADD COLUMN x int NOT NULL DEFAULT 7; UPDATE t SET width = 4, v = 0; \
     ALTER TABLE t ADD CONSTRAINT natural_v CHECK (v >= 0); CREATE INDEX by_v ON t (v)";
