@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use cairn_kv::seam::BoxFuture;
 use cairn_kv::{Timestamp, encoding};
-use cairn_txn::{LockStrength, Scan, Txn};
+use cairn_txn::{Isolation, LockStrength, Scan, Txn};
 
 use super::access::AccessPlan;
 use super::lock_rows::changed_meanwhile;
@@ -802,7 +802,7 @@ impl Links {
             let writer = &self.tables[&table].writer;
             let relations = writer.relations.as_ref().expect("it has the foreign keys");
             for refers in relations.missing(cx.txn, references).await? {
-                writer.check_missing(cx.txn, &refers, cx.eval).await?;
+                writer.check_missing(cx, &refers).await?;
             }
         }
         Ok(())
@@ -1046,15 +1046,20 @@ impl TableWriter {
     }
 
     /// What a row refers to is missing: an error, if the row is still there and still refers to it.
-    async fn check_missing(&self, txn: &mut Txn, refers: &Refers, eval: &EvalContext) -> Result<()> {
+    async fn check_missing(&self, cx: &mut Context<'_>, refers: &Refers) -> Result<()> {
         let reference = self.reference(refers.constraint).expect("it was looked up by it");
-        let Some(value) = txn.get(&refers.row).await? else { return Ok(()) };
+        let Some(value) = cx.txn.get(&refers.row).await? else { return Ok(()) };
         let mut row = Vec::new();
         self.layout.row.decode(&refers.row[PREFIX_LEN..], &value, &mut row)?;
         let has_null = reference.columns.iter().any(|column| row[*column].is_null());
-        if has_null || reference.key_of(&row, eval)? != refers.key {
+        if has_null || reference.key_of(&row, cx.eval)? != refers.key {
             return Ok(());
         }
-        Err(reference.missing(&self.table, &row, &eval.text))
+        // Who catches the error knows that the key is missing: so that has to be a read like any other.
+        let counts = cx.isolation == Isolation::Serializable && !refers.key.is_empty();
+        if counts && cx.txn.get(&refers.key).await?.is_some() {
+            return Err(changed_meanwhile());
+        }
+        Err(reference.missing(&self.table, &row, &cx.eval.text))
     }
 }
