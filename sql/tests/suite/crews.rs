@@ -210,6 +210,26 @@ fn a_key_that_a_foreign_key_has_missed_counts_as_read() {
     });
 }
 
+/// No commit looks at the key, and the snapshot moves on at the other table's crew.
+#[test]
+fn who_has_inserted_nothing_for_a_key_does_not_find_it_gone() {
+    let cluster = Cluster::new(7, config());
+    cluster.run(async {
+        let [first, _, other] = lead_apart(&cluster).await;
+        let (mut rival, mut clerk) = (connect(&cluster, first).await, connect(&cluster, other).await);
+        rival.sql("CREATE TABLE u (id int PRIMARY KEY, v int); INSERT INTO u VALUES (1, 0)").await;
+        for (change, failure) in
+            [("UPDATE u SET v = 1", None), ("DELETE FROM u", Some(SqlState::SERIALIZATION_FAILURE))]
+        {
+            clerk.sql("BEGIN; INSERT INTO u VALUES (1, 0) ON CONFLICT DO NOTHING RETURNING id").await;
+            rival.sql(change).await;
+            clerk.sql("SELECT v FROM t WHERE id = 1").await;
+            let ended = clerk.run("SELECT id FROM u; COMMIT").await;
+            assert_eq!(ended.err().map(|error| error.state()), failure, "{change}");
+        }
+    });
+}
+
 /// The table has a fourth column, a constraint and an index from this to the next one. Each row says how many columns there are.
 const TIGHTEN: &str = "ALTER TABLE t ADD COLUMN x int NOT NULL DEFAULT 7; UPDATE t SET width = 4, v = 0; \
     ALTER TABLE t ADD CONSTRAINT natural_v CHECK (v >= 0); CREATE INDEX by_v ON t (v)";
