@@ -1096,6 +1096,9 @@ impl Txn {
         if self.intents.is_some() {
             return Box::pin(self.commit_intents()).await;
         }
+        if self.buffer.is_empty() && self.read_ts != self.start_ts && self.remembers_reads() {
+            Box::pin(self.confirm_present()).await?;
+        }
         if self.db.is_apart() {
             return Box::pin(self.commit_apart()).await;
         }

@@ -17,6 +17,7 @@ use hashbrown::HashTable;
 
 use super::circles::unless_in_circle;
 use super::participant::Parts;
+use crate::leaseholder::refresh::changed;
 use crate::leaseholder::slot::KeyHash;
 use crate::{LockStrength, Txn, TxnError};
 
@@ -119,6 +120,24 @@ impl Txn {
             found[unsure[number]] = read.exists;
         }
         Ok(found)
+    }
+
+    /// Fails unless the keys that have to exist do so at the snapshot. It has moved, which looks at none of them, and a
+    /// transaction that has written nothing ends there.
+    pub(crate) async fn confirm_present(&mut self) -> Result<(), TxnError> {
+        let mut keys: Vec<Bytes> = Vec::new();
+        for side in self.sides().1 {
+            for read in side.earlier_reads.present().chain(side.reads.present()) {
+                keys.push(Bytes::copy_from_slice(read.key));
+            }
+        }
+        let mut gone = None;
+        let mut look = |position: usize, value: Option<&[u8]>| {
+            gone = value.is_none().then_some(position);
+            gone.is_none()
+        };
+        self.get_many(&keys, &mut look).await?;
+        gone.map_or(Ok(()), |position| Err(changed(&keys[position])))
     }
 
     /// Locks objects, wherever they are.
