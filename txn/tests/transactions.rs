@@ -1339,6 +1339,30 @@ fn the_value_of_a_key_that_only_has_to_stay_may_change() {
     });
 }
 
+/// Nothing is seen under the lock that it shares with who changes the value, and that lock may go early.
+#[test]
+fn a_key_that_a_large_transaction_has_not_inserted_has_to_stay() {
+    let world = World::new(7);
+    let db = world.open(small());
+    world.executor.run(async move {
+        set(&db, &[("key", "1")]).await;
+        let (mut txn, mut other) = (begin(&db), begin(&db));
+        for key in ["a", "b"] {
+            put(&mut txn, key, &"x".repeat(200)).await;
+        }
+        let savepoint = txn.savepoint();
+        other.get_newest(b"key").await.expect("free");
+        assert!(txn.get_to_insert(b"key").await.expect("nobody is waited for").is_some());
+        txn.rollback_to(savepoint).await.expect("went back");
+        assert_eq!(get(&mut other, "seen").await, None);
+        other.get_for_update(b"key").await.expect("nobody shares it");
+        other.delete(bytes("key")).await.expect("deleted");
+        other.commit().await.expect("commit");
+        put(&mut txn, "seen", "1").await;
+        assert!(matches!(txn.commit().await, Err(TxnError::Retry { .. })));
+    });
+}
+
 #[test]
 fn what_may_have_gone_since_it_was_referred_to_is_looked_for_again() {
     for config in [DbConfig::default(), small()] {
