@@ -132,12 +132,13 @@ impl Txn {
         };
         let is_own = self.intents.is_some() || self.buffer.get(key, SeqNum::MAX).is_some();
         // It may have been locked before, also by this statement, which runs again.
-        let is_new = self.locks.count() > held;
-        if found.is_some() && !is_own && (is_new || is_shared) {
+        let lets_go = !is_own && self.locks.count() > held;
+        // Nothing is seen under a lock that is shared, and it may go before the end.
+        if found.is_some() && (lets_go || is_shared) {
             if self.remembers_reads() {
                 self.refer_to(&[Bytes::copy_from_slice(key)], Vec::new()).await?;
             }
-            if is_new {
+            if lets_go {
                 self.unlock(key, None).await?;
             }
         }
