@@ -230,6 +230,38 @@ fn who_has_inserted_nothing_for_a_key_does_not_find_it_gone() {
     });
 }
 
+#[test]
+fn a_snapshot_that_is_exported_does_not_move() {
+    let cluster = Cluster::new(8, config());
+    cluster.run(async {
+        let [first, _, other] = lead_apart(&cluster).await;
+        let (mut rival, mut exporter) = (connect(&cluster, first).await, connect(&cluster, other).await);
+        rival.sql("CREATE TABLE u (id int PRIMARY KEY)").await;
+        for begin in ["BEGIN", "BEGIN; SELECT id FROM u"] {
+            exporter.sql(begin).await;
+            let name = exporter.sql("SELECT pg_export_snapshot()").await.remove(0);
+            rival.sql("UPDATE t SET v = v + 1").await;
+            rival.sql(&format!("BEGIN; SET TRANSACTION SNAPSHOT '{name}'")).await;
+            let sum = "SELECT sum(v) FROM t; COMMIT";
+            assert_eq!(exporter.sql(sum).await, rival.sql(sum).await, "{begin}");
+        }
+    });
+}
+
+/// As `pg_dump --serializable-deferrable` reads.
+#[test]
+fn a_deferrable_reader_does_not_fail_at_a_further_crew() {
+    let cluster = Cluster::new(9, config());
+    cluster.run(async {
+        let [first, _, other] = lead_apart(&cluster).await;
+        let (mut rival, mut reader) = (connect(&cluster, first).await, connect(&cluster, other).await);
+        rival.sql("CREATE TABLE u (id int PRIMARY KEY)").await;
+        reader.sql("BEGIN READ ONLY, DEFERRABLE; SELECT id FROM u").await;
+        rival.sql("INSERT INTO u VALUES (1); UPDATE t SET v = 1").await;
+        assert_eq!(reader.sql("SELECT sum(v) FROM t; COMMIT").await, ["0"]);
+    });
+}
+
 /// The table has a fourth column, a constraint and an index from this to the next one. Each row says how many columns there are.
 const TIGHTEN: &str = "ALTER TABLE t ADD COLUMN x int NOT NULL DEFAULT 7; UPDATE t SET width = 4, v = 0; \
     ALTER TABLE t ADD CONSTRAINT natural_v CHECK (v >= 0); CREATE INDEX by_v ON t (v)";
