@@ -223,6 +223,8 @@ pub struct Txn {
     pub(crate) locked_over: Option<AllKeys>,
     /// READ COMMITTED: the running statement's snapshot may move ([`Txn::works_on_one_row`]).
     pub(crate) is_of_one_row: bool,
+    /// SERIALIZABLE: the snapshot need not move at any crew ([`Txn::fix_snapshot`]).
+    pub(crate) is_fixed: bool,
     /// READ COMMITTED: the next read draws a new snapshot.
     pub(crate) wants_snapshot: bool,
     /// READ COMMITTED: a statement's snapshot is still read, so that the pin stays where it is.
@@ -291,6 +293,7 @@ impl Txn {
             put_off: None,
             locked_over: None,
             is_of_one_row: false,
+            is_fixed: false,
             wants_snapshot: true,
             has_view: false,
             write_seq: 1,

@@ -64,7 +64,10 @@ impl FunctionScanPlan {
                     begun.push((function.rows(cx.eval, &values(args, cx)?)?, function.columns.len()));
                     continue;
                 }
-                Source::Waits(_, Wait::Snapshot, _) => Datum::text(snapshot_name(cx.txn.read_ts().await?)),
+                Source::Waits(_, Wait::Snapshot, _) => {
+                    Box::pin(cx.txn.fix_snapshot()).await?;
+                    Datum::text(snapshot_name(cx.txn.read_ts().await?))
+                }
                 Source::Waits(function, Wait::Object(call), args) => {
                     let args = values(args, cx)?;
                     let is_null = args.iter().any(Datum::is_null);

@@ -82,8 +82,10 @@ impl Session {
     }
 
     /// SERIALIZABLE READ ONLY DEFERRABLE begins: what it reads would make transactions fail that have read before others committed,
-    /// and write afterwards. So those of this node are waited for that are open now.
+    /// and write afterwards. So those of this node are waited for that are open now. Nor may it fail itself, as it could where its
+    /// snapshot moves.
     pub(super) async fn outlast_writers(&mut self) -> Result<()> {
+        self.txn.as_deref_mut().expect("statements run in transactions").txn.fix_snapshot().await?;
         let sessions = self.node.sessions().into_iter().filter(|(id, _)| *id != self.id);
         let writers: BTreeMap<u32, i64> =
             sessions.filter_map(|(id, session)| Some((id, session.writes_since?))).collect();

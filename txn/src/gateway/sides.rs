@@ -8,7 +8,8 @@
 //! keys there, and there is nothing uncertain to look through.
 //!
 //! - SERIALIZABLE draws it at the first leaseholder that it reads at, with that read. At each further one it draws again, and moves there if nothing that
-//!   it has read elsewhere has changed since. Who has only locked so far draws it with the next lock.
+//!   it has read elsewhere has changed since. Who has only locked so far draws it with the next lock. One that asks for it
+//!   has it drawn as the others do ([`Txn::fix_snapshot`]).
 //! - The other levels cannot move a snapshot that was read at, and draw it above the clocks of all; but for a statement of READ COMMITTED on one row.
 //! - What was planned without locks has it drawn under the watch of whoever draws it ([`super::catalog`]).
 //!
@@ -87,7 +88,7 @@ impl Side {
 impl Txn {
     /// Whether its snapshot is drawn above the clocks of all leaseholders.
     pub(crate) fn draws_at_all(&self) -> bool {
-        self.options.isolation != Isolation::Serializable && !self.is_of_one_row
+        (self.options.isolation != Isolation::Serializable || self.is_fixed) && !self.is_of_one_row
     }
 
     /// Whether it is read at all of them as it is.
@@ -204,18 +205,37 @@ impl Txn {
         if self.wants_snapshot {
             self.take_drawn(drawn)?;
             if self.draws_at_all() {
-                // It does not move: all leaseholders keep from now on what may be read there much later.
-                let here = self.captain;
-                for crew in self.db.crews() {
-                    self.turn(crew.captain)?;
-                }
-                self.turn(here)?;
+                self.pin_everywhere()?;
             }
         } else {
             self.refresh_sides(drawn).await?;
         }
         self.is_readable = true;
         Ok(drawn)
+    }
+
+    /// The snapshot does not move: all leaseholders keep from now on what may be read there much later.
+    fn pin_everywhere(&mut self) -> Result<(), TxnError> {
+        let here = self.captain;
+        for crew in self.db.crews() {
+            self.turn(crew.captain)?;
+        }
+        self.turn(here)
+    }
+
+    /// From now on the snapshot moves for no further crew: others are to read at it, too, or the transaction must not fail. One
+    /// that is drawn already moves above the clocks of all first.
+    pub async fn fix_snapshot(&mut self) -> Result<(), TxnError> {
+        let may_move = !self.wants_snapshot && !self.is_drawn_everywhere() && self.options.as_of.is_none();
+        if may_move && self.db.is_apart() {
+            let drawn = self.draw_over_crews(true).await?;
+            self.refresh_sides(drawn).await?;
+            self.pin_everywhere()?;
+            self.aside.iter_mut().for_each(|side| side.is_readable = true);
+            self.is_readable = true;
+        }
+        self.is_fixed = true;
+        Ok(())
     }
 
     /// A timestamp above the clock of the present leaseholder, or of all.
