@@ -262,6 +262,27 @@ fn a_deferrable_reader_does_not_fail_at_a_further_crew() {
     });
 }
 
+/// A later statement has locked it, at a snapshot of its own.
+#[test]
+fn a_cursor_takes_no_job_that_was_done_since_it_was_declared() {
+    let cluster = Cluster::new(10, config());
+    cluster.run(async {
+        let [first, leads, other] = lead_apart(&cluster).await;
+        let mut rival = connect(&cluster, first).await;
+        for (done, gateway) in [(1, leads), (2, other)] {
+            let mut worker = connect(&cluster, gateway).await;
+            worker.sql("BEGIN ISOLATION LEVEL READ COMMITTED").await;
+            worker.sql("DECLARE jobs CURSOR FOR SELECT id FROM t WHERE v = 0 FOR UPDATE SKIP LOCKED").await;
+            // The commit lies above this read, whatever the clocks say.
+            worker.sql(&format!("SELECT v FROM t WHERE id = {done}")).await;
+            rival.sql(&format!("UPDATE t SET v = 1 WHERE id = {done}")).await;
+            worker.sql(&format!("SELECT v FROM t WHERE id = {done} FOR UPDATE")).await;
+            assert_eq!(worker.sql("FETCH 1 FROM jobs").await, [(done + 1).to_string()]);
+            worker.sql("COMMIT").await;
+        }
+    });
+}
+
 /// The table has a fourth column, a constraint and an index from this to the next one. Each row says how many columns there are.
 const TIGHTEN: &str = "ALTER TABLE t ADD COLUMN x int NOT NULL DEFAULT 7; UPDATE t SET width = 4, v = 0; \
     ALTER TABLE t ADD CONSTRAINT natural_v CHECK (v >= 0); CREATE INDEX by_v ON t (v)";
