@@ -175,7 +175,11 @@ impl Leaseholder {
             }
             let hash = KeyHash::of(key);
             if locks.are_enough(key, hash, strength) {
-                found.push((position, None));
+                // A statement with a later snapshot may have locked it.
+                let seen = locks.find(key, hash).and_then(|lock| lock.seen.as_ref());
+                if seen.is_none_or(|seen| seen.ts <= read_ts) {
+                    found.push((position, None));
+                }
                 continue;
             }
             let Some(attempt) = self.locks.try_lock(who, key, hash, strength) else { continue };
