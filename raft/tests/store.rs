@@ -477,6 +477,29 @@ fn flushes_bound_what_is_replayed_and_segments_are_recycled() {
 }
 
 #[test]
+fn zeroes_for_the_next_segment_are_written_as_the_log_grows() {
+    const MIB: u64 = 1 << 20;
+    let machine = Machine::new(14);
+    machine.env.block_on(async {
+        let store = machine.open_with(StoreConfig::default()).await.expect("opens");
+        let used = || {
+            let files = machine.env.disk.contents();
+            let files = files.iter().filter(|(name, _)| name.starts_with("log-"));
+            files.map(|(_, content)| content.len() as u64).sum::<u64>()
+        };
+        let (runtime, mut before) = (machine.env.seams().runtime, used());
+        while store.stats().log_bytes < 6 * MIB {
+            put(&store, "k", &"x".repeat(45_000)).await.expect("applied");
+            runtime.sleep(Duration::from_secs(1)).await;
+            let grown = used() - before;
+            assert!(grown <= MIB, "{grown} bytes for one commit");
+            before += grown;
+        }
+        assert_eq!(before, (1 + 4 + 16) * MIB, "each segment was ready in time");
+    });
+}
+
+#[test]
 fn a_spare_segment_that_does_not_fit_the_disk_leaves_nothing_behind() {
     let machine = Machine::new(13);
     let config = StoreConfig { segment_bytes: 256 << 10, ..StoreConfig::default() };
