@@ -776,8 +776,8 @@ impl Core {
         for reply in self.waiting.drain(..) {
             reply.send(Ok(Applied { index: 0 }));
         }
-        if self.log.wants_spare() {
-            let prepare = Arc::clone(self.log.pool()).prepare_in_background(Arc::clone(&inner.env.runtime));
+        if let Some(fill) = self.log.wants_spare() {
+            let prepare = Arc::clone(self.log.pool()).catch_up(fill, Arc::clone(&inner.env.runtime));
             inner.env.runtime.spawn("log spare", Box::pin(prepare));
         }
         Ok(())

@@ -24,7 +24,7 @@ use crate::RangeId;
 use crate::entries::RangeLog;
 use crate::record::{BLOCK, Item, Items, Marker, RecordHeader, RecordKind, RecordWriter};
 use crate::segment::{self, Identity, Segment, SegmentHeader, live_name, read_full, spare_name};
-use crate::spare::SparePool;
+use crate::spare::{Fill, SparePool};
 use crate::store::Faults;
 
 /// Bytes of a new store's first segment: an empty store stays small and is made quickly.
@@ -152,10 +152,11 @@ impl Log {
         &self.pool
     }
 
-    /// Whether a spare should be made ready in the background, so that the next segment costs no
+    /// What to [`SparePool::catch_up`] with in the background, if that is due: so that the next segment costs no
     /// commit the time to write it full of zeroes.
-    pub fn wants_spare(&self) -> bool {
-        self.offset > self.active.capacity / 2 && self.pool.is_wanted()
+    pub fn wants_spare(&self) -> Option<Fill> {
+        let fill = Fill { used: self.offset, capacity: self.active.capacity };
+        self.pool.is_behind(fill).then_some(fill)
     }
 
     /// Whether a record of `padded_len` bytes fits the active segment; if not, [`Log::roll`] first.
