@@ -244,6 +244,11 @@ impl Answer {
         }
     }
 
+    /// The rows of a query in [`Op::Sql`] that may have none.
+    pub fn rows_if_any(self) -> Vec<(i64, i64)> {
+        if matches!(self, Answer::Changed(0)) { Vec::new() } else { self.rows() }
+    }
+
     /// The elements of a list.
     pub fn elements(self) -> Vec<i64> {
         match self {

@@ -88,6 +88,7 @@ impl Clients {
                     rng: Arc::new(SimRng::new(rng.draw())),
                     runtime: Arc::clone(runtime),
                     stop: Arc::clone(&stop),
+                    by_index: true,
                 };
                 let mut nodes = nodes.to_vec();
                 nodes.rotate_left(first);

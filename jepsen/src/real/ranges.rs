@@ -39,7 +39,7 @@ struct Changes {
 }
 
 impl Splitter {
-    /// Begins with the first place of each workload, which is split `apart` or not.
+    /// Begins with the first place of each workload and that of its index, which are split `apart` or not.
     pub fn start(
         workloads: &[Workload],
         apart: bool,
@@ -47,7 +47,7 @@ impl Splitter {
         rng: SimRng,
         timeline: Arc<Timeline>,
     ) -> Splitter {
-        let (firsts, others) = workload::places(workloads);
+        let (firsts, others) = workload::places(workloads, true);
         let (firsts, others) = if apart { (firsts, others) } else { (Vec::new(), [firsts, others].concat()) };
         let mut changes = Changes {
             nodes: nodes.to_vec(),

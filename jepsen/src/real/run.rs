@@ -148,13 +148,13 @@ pub async fn run(plan: &Plan) -> Result<Report, String> {
     Ok(report)
 }
 
-/// One for each crew that there will be, and one for a row that all change.
+/// One for each crew of rows that there will be, and one for a row that all change.
 fn lanes(plan: &Plan) -> Vec<Lane> {
     let mut lanes = vec![Lane::Writes(0), Lane::Contends];
     if plan.apart {
         let reads = |(Place::Rows(table, _) | Place::Index(table, _)): Place| Lane::Reads(table);
         lanes.extend((1..plan.nodes).map(Lane::Writes));
-        lanes.extend(workload::places(&plan.workloads).0.into_iter().map(reads));
+        lanes.extend(workload::places(&plan.workloads, false).0.into_iter().map(reads));
     }
     lanes
 }
@@ -167,7 +167,7 @@ async fn set_up(plan: &Plan, lanes: &[Lane], node: SocketAddr) -> Result<(), Str
     if plan.workloads.is_empty() {
         return Ok(());
     }
-    let made = workload::set_up(&mut connection, &plan.workloads).await;
+    let made = workload::set_up(&mut connection, &plan.workloads, true).await;
     made.map_err(|failure| format!("the workloads' tables: {failure}"))
 }
 

@@ -137,8 +137,8 @@ impl Run<'_> {
         let set_up = async {
             let node = node::open(&machine, sizes, plan.plant).await?;
             let result = match plan.driver {
-                Driver::Sql => workload::set_up(&mut sql_client(&node, 1)?, &plan.clients).await,
-                Driver::Kv => workload::set_up(&mut KvClient::new(&node.db), &plan.clients).await,
+                Driver::Sql => workload::set_up(&mut sql_client(&node, 1)?, &plan.clients, false).await,
+                Driver::Kv => workload::set_up(&mut KvClient::new(&node.db), &plan.clients, false).await,
             };
             result.map_err(|failure| format!("set-up: {failure}"))
         };
@@ -250,6 +250,7 @@ async fn live(life: Arc<Life>, plan: &Plan, sizes: Sizes) -> Result<End, String>
             rng: Arc::new(SimRng::new(life.rng.draw())),
             runtime: Arc::clone(&runtime),
             stop: Arc::clone(&life.stop),
+            by_index: false,
         };
         let life = Arc::clone(&life);
         match plan.driver {

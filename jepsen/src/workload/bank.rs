@@ -11,6 +11,10 @@ use super::Context;
 const ACCOUNTS: i64 = 10;
 const OPENING_BALANCE: i64 = 1000;
 
+/// The index, which has that order, and the rows in one statement. Where they differ, the lesser balances fall short of the sum.
+const BY_INDEX: &str = "SELECT k, least(i.v, r.v) FROM (SELECT k, v FROM accounts ORDER BY v LIMIT 100) i \
+     JOIN accounts r USING (k) ORDER BY k";
+
 /// Opens the accounts.
 pub async fn set_up<C: Client>(client: &mut C) -> Result<(), Failure> {
     for key in 0..ACCOUNTS {
@@ -105,12 +109,11 @@ pub async fn end<C: Client>(client: &mut C, context: &Context, one_in: u64) -> R
 /// Reads all accounts twice in one transaction.
 async fn look<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
     client.begin().await?;
-    let accounts = Op::Scan { table: Table::Accounts };
-    let rows = client.execute(&accounts).await?.rows();
+    let rows = balances(client, context).await?;
     check_sum(context, "a snapshot", &rows);
     if context.rng.one_in(2) {
         context.pause(Duration::from_millis(200)).await;
-        let again = client.execute(&accounts).await?.rows();
+        let again = balances(client, context).await?;
         if again != rows {
             context
                 .recorder
@@ -118,6 +121,13 @@ async fn look<C: Client>(client: &mut C, context: &Context) -> Result<(), Failur
         }
     }
     client.commit().await
+}
+
+/// All accounts in order of keys, by one statement.
+pub async fn balances<C: Client>(client: &mut C, context: &Context) -> Result<Vec<(i64, i64)>, Failure> {
+    let by_index = context.by_index && context.rng.one_in(2);
+    let op = if by_index { Op::Sql(BY_INDEX.into()) } else { Op::Scan { table: Table::Accounts } };
+    Ok(client.execute(&op).await?.rows_if_any())
 }
 
 /// Reads a moment just gone and remembers it, or reads again what was remembered: the same, or

@@ -55,7 +55,7 @@ async fn transfer_once<C: Client>(
 async fn look<C: Client>(client: &mut C, context: &Context) -> Result<(), Failure> {
     client.begin_read_committed().await?;
     for _ in 0..2 {
-        let accounts = client.execute(&Op::Scan { table: Table::Accounts }).await?.rows();
+        let accounts = bank::balances(client, context).await?;
         bank::check_sum(context, "a statement", &accounts);
         let before = known(context);
         let ledger = client.execute(&Op::Scan { table: Table::Ledger }).await?.rows();

@@ -103,7 +103,7 @@ impl Workload {
             Workload::Cells => &[Rows("cells", 5), Rows("cells", 9), Rows("cells", 3)],
             Workload::Load => &[Rows("loads", 0), Index("loads_v", 50)],
             Workload::Append => &[Rows("lists", 2), Rows("lists", 4), Rows("lists", 5)],
-            Workload::Queue => &[Rows("jobs", 30), Rows("jobs", 300), Rows("done", 0)],
+            Workload::Queue => &[Rows("jobs", 30), Rows("jobs", 300), Index("jobs_v", 0), Rows("done", 0)],
             Workload::References => {
                 &[Rows("parents", 2), Rows("children", 6), Index("children_v", 2), Rows("heirs", 6)]
             }
@@ -115,13 +115,19 @@ impl Workload {
     }
 }
 
-/// The places of `workloads`, each once: the first ones of all, and the others.
-pub fn places(workloads: &[Workload]) -> (Vec<Place>, Vec<Place>) {
+/// The places of `workloads`, each once: the first ones of all, and the others. `by_index`: a place in an index is among
+/// the first ones, behind that of its rows.
+pub fn places(workloads: &[Workload], by_index: bool) -> (Vec<Place>, Vec<Place>) {
     let (mut firsts, mut others) = (Vec::new(), Vec::new());
     for places in workloads.iter().map(|workload| workload.places()) {
         if !firsts.contains(&places[0]) {
             firsts.push(places[0]);
-            others.extend_from_slice(&places[1..]);
+            for place in &places[1..] {
+                match place {
+                    Place::Index(..) if by_index => firsts.push(*place),
+                    _ => others.push(*place),
+                }
+            }
         }
     }
     (firsts, others)
@@ -143,6 +149,8 @@ pub struct Context {
     pub runtime: Arc<dyn Runtime>,
     /// Clients end when it is set.
     pub stop: Arc<AtomicBool>,
+    /// Queue and bank go by their indexes, too, in SQL. Without it nothing is drawn for that, so seeds stay what they are.
+    pub by_index: bool,
 }
 
 impl Context {
@@ -158,9 +166,16 @@ impl Context {
     }
 }
 
-/// Creates the tables of `workloads` and their first rows. Run once, without faults.
-pub async fn set_up<C: Client>(client: &mut C, workloads: &[Workload]) -> Result<(), Failure> {
+/// Creates the tables of `workloads` and their first rows. Run once, without faults. `by_index`: as in [`Context`].
+pub async fn set_up<C: Client>(
+    client: &mut C,
+    workloads: &[Workload],
+    by_index: bool,
+) -> Result<(), Failure> {
     client.create_tables().await?;
+    if by_index && workloads.contains(&Workload::Queue) {
+        queue::create_index(client).await?;
+    }
     for workload in unusual(workloads) {
         match workload {
             Workload::References => references::set_up(client).await?,

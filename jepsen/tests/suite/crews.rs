@@ -18,7 +18,7 @@ fn event(at_ms: u64, node: usize, what: Misfortune) -> Event {
 }
 
 /// Four clients of a workload over three crews, led by a node each; one of the `blows` is laid every so many milliseconds.
-/// Records go out behind the intents.
+/// Records go out behind the intents, and indexes stay with the catalog.
 fn plan(seed: u64, workload: Workload, blows: &[(Blow, Progress)], every_ms: u64) -> Plan {
     let mut events = vec![
         event(0, 0, Misfortune::SplitAt { place: 0, apart: true }),
@@ -35,6 +35,7 @@ fn plan(seed: u64, workload: Workload, blows: &[(Blow, Progress)], every_ms: u64
         events: Some(events),
         clients: vec![workload; 4],
         parallel_commit: false,
+        by_index: false,
         ..Plan::apart(seed, 3)
     }
 }
@@ -60,6 +61,15 @@ fn a_commit_in_two_phases_is_whole_or_nothing() {
 #[test]
 fn a_parallel_commit_is_whole_or_nothing() {
     is_whole_or_nothing_whatever_strikes_behind_any_step(true);
+}
+
+/// The second place is that of the index then.
+#[test]
+fn nobody_notices_that_an_index_is_led_apart_from_its_rows() {
+    for (seed, workload) in (1..).zip([Workload::Queue, Workload::Bank, Workload::Committed]) {
+        let report = run(&Plan { by_index: true, ms: 1_500, ..plan(seed, workload, &[], 0) });
+        assert_eq!(report.failure, None, "{workload:?}");
+    }
 }
 
 /// Runs seeds until one finds the bug; what it says must have one of these words.

@@ -122,6 +122,8 @@ pub struct Plan {
     pub spares: usize,
     /// Ranges are split apart from one another, and led by different nodes.
     pub apart: bool,
+    /// So are the workloads' indexes from the beginning, and queue and bank go by them.
+    pub by_index: bool,
     /// Ranges split and merge by themselves, at tiny sizes, and are merged on request.
     pub resizes: bool,
     /// Some frames come seconds late, under other leases.
@@ -155,6 +157,7 @@ impl Plan {
             nodes,
             spares: 0,
             apart: false,
+            by_index: false,
             resizes: false,
             stragglers: false,
             parallel_commit: true,
@@ -171,12 +174,24 @@ impl Plan {
         let mut all = <Workload as clap::ValueEnum>::value_variants().to_vec();
         all.retain(|workload| *workload != Workload::Load);
         // One of them commits over crews all the time.
-        let crossing =
-            [Workload::Bank, Workload::Append, Workload::Set, Workload::Unique, Workload::Committed];
+        let crossing = [
+            Workload::Bank,
+            Workload::Append,
+            Workload::Set,
+            Workload::Unique,
+            Workload::Committed,
+            Workload::Queue,
+        ];
         let rng = SimRng::stream(seed, "workloads");
         let workloads = [*rng.choose(&crossing), all[seed as usize % all.len()], *rng.choose(&all)];
         let parallel_commit = !rng.one_in(3);
-        Plan { apart: true, parallel_commit, clients: workloads.repeat(3), ..Plan::new(seed, nodes) }
+        Plan {
+            apart: true,
+            by_index: true,
+            parallel_commit,
+            clients: workloads.repeat(3),
+            ..Plan::new(seed, nodes)
+        }
     }
 }
 
@@ -228,7 +243,7 @@ pub fn run(plan: &Plan) -> Report {
                 plan.seed,
                 nodes,
                 plan.ms,
-                workload::places(&plan.clients).0.len(),
+                workload::places(&plan.clients, plan.by_index).0.len(),
             ));
         }
         if plan.resizes {
@@ -439,7 +454,7 @@ impl Run<'_> {
             world.start(node);
         }
         let mut client = self.connect_within(0, 10_000).await?;
-        workload::set_up(&mut client, &self.plan.clients)
+        workload::set_up(&mut client, &self.plan.clients, self.plan.by_index)
             .await
             .map_err(|failure| format!("set-up: {failure}"))?;
         drop(client);
@@ -472,6 +487,7 @@ impl Run<'_> {
             rng: Arc::clone(&rng),
             runtime: Arc::clone(&runtime),
             stop: Arc::clone(&self.stop),
+            by_index: self.plan.by_index,
         };
         let (clients, nodes) = (Arc::clone(&self.clients), self.nodes().len());
         let task = async move {
@@ -739,7 +755,7 @@ impl Run<'_> {
                 }
             }
             Misfortune::SplitAt { place, apart } => {
-                let (firsts, others) = workload::places(&self.plan.clients);
+                let (firsts, others) = workload::places(&self.plan.clients, self.plan.by_index);
                 let places = [firsts, others].concat();
                 let apart = apart && world.captains().len() < MOST_CREWS;
                 let sql = places[place as usize % places.len()].split(apart);

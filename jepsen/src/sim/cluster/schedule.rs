@@ -3,6 +3,7 @@
 use std::fmt;
 
 use cairn_kv::sim::SimRng;
+use cairn_server::cluster::placement::VOTERS;
 use cairn_txn::Progress;
 
 use super::ambush::{Blow, STEPS};
@@ -149,14 +150,15 @@ pub fn draw(seed: u64, nodes: usize, ms: u64) -> Vec<Event> {
 }
 
 /// Where ranges are split apart, who leads them next, and what befalls commits over them, in `ms` milliseconds of a cluster of `nodes`.
-/// It begins with the first `places` of the workloads.
+/// It begins with the first `places` of the workloads, led by one founder after the other: an index by another one than its rows.
 pub fn draw_crews(seed: u64, nodes: usize, ms: u64, places: usize) -> Vec<Event> {
     let rng = SimRng::stream(seed, "schedule of crews");
     let event = |at_ms, what| Event { at_ms, node: rng.below(nodes as u64) as usize, what, for_ms: 0 };
     let mut events = Vec::new();
     for place in 0..places as u64 {
         events.push(event(place * 30, Misfortune::SplitAt { place, apart: true }));
-        events.push(event(place * 30 + 100, Misfortune::Lead(place + 1)));
+        let node = (seed % VOTERS as u64 + place) as usize % nodes.min(VOTERS);
+        events.push(Event { node, ..event(place * 30 + 100, Misfortune::Lead(place + 1)) });
     }
     let mut at_ms = 200;
     while at_ms < ms {
