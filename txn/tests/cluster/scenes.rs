@@ -240,7 +240,7 @@ fn taken_out(seed: u64, faults: Faults) -> (u32, u32) {
         };
         let takes = async {
             let mut taken = 0;
-            loop {
+            'takes: loop {
                 cluster.outside.executor.runtime().sleep(Duration::from_micros(100)).await;
                 let was_done = done.get();
                 let mut txn = other.begin(options(Isolation::ReadCommitted));
@@ -255,7 +255,14 @@ fn taken_out(seed: u64, faults: Faults) -> (u32, u32) {
                     rest = txn.scan(&scan, &mut row).await.expect("scan");
                 }
                 for key in &found {
-                    assert!(txn.get_for_update(key).await.expect("free").is_some());
+                    match txn.get_for_update(key).await {
+                        // It was put once more before it could be taken out.
+                        Err(TxnError::Retry { key: Some(_), .. }) => {
+                            taken += 1;
+                            continue 'takes;
+                        }
+                        found => assert!(found.expect("free").is_some()),
+                    }
                     txn.delete(key.clone()).await.expect("delete");
                 }
                 txn.commit().await.expect("nobody else takes them");
