@@ -210,6 +210,35 @@ fn a_key_that_a_foreign_key_has_missed_counts_as_read() {
     });
 }
 
+/// Behind its first thousand rows a statement neither locks nor reads their keys.
+#[test]
+fn a_key_that_rows_in_bulk_have_met_has_to_stay() {
+    let cluster = Cluster::new(6, config());
+    cluster.run(async {
+        let [first, leads, other] = lead_apart(&cluster).await;
+        let mut rival = connect(&cluster, first).await;
+        rival.sql("CREATE TABLE refused (id int)").await;
+        for (gateway, taken) in [(leads, ROWS), (other, ROWS - 1)] {
+            let mut clerk = connect(&cluster, gateway).await;
+            clerk.sql("BEGIN; SAVEPOINT s").await;
+            // The first one meets a row of its own, which it does not see.
+            for ids in ["2000 + g % 1050", "1100 - g"] {
+                let insert =
+                    format!("INSERT INTO t SELECT {ids}, 3, 0 FROM generate_series(0, 1100 - {taken}) g");
+                let met = clerk.run(&insert).await;
+                assert_eq!(met.err().map(|error| error.state()), Some(SqlState::UNIQUE_VIOLATION), "{ids}");
+                clerk.sql("ROLLBACK TO s").await;
+            }
+            rival
+                .sql(&format!("BEGIN; SELECT id FROM refused; DELETE FROM t WHERE id = {taken}; COMMIT"))
+                .await;
+            let skewed = clerk.run("INSERT INTO refused VALUES (1); COMMIT").await;
+            assert_eq!(skewed.err().map(|error| error.state()), Some(SqlState::SERIALIZATION_FAILURE));
+            clerk.sql("ROLLBACK").await;
+        }
+    });
+}
+
 /// No commit looks at the key, and the snapshot moves on at the other table's crew.
 #[test]
 fn who_has_inserted_nothing_for_a_key_does_not_find_it_gone() {
