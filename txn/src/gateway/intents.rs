@@ -28,6 +28,7 @@ use super::circles::unless_in_circle;
 use super::held_locks::{HeldLock, Released};
 use super::participant::{Parts, Terms};
 use crate::leaseholder::commit::TxnIdentity;
+use crate::leaseholder::refresh::changed;
 use crate::leaseholder::slot::KeyHash;
 use crate::leaseholder::write_intents::intent_bytes;
 use crate::txn::check_size;
@@ -173,7 +174,16 @@ impl Txn {
         // By its own number what it writes is told from rows of the same statement that came before ([`Terms::earlier`]).
         self.write_seq = self.write_seq.checked_add(1).expect("four billion parts are not reached");
         let rows: Vec<Row> = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        self.write_out(&rows, Condition::Absent).await
+        match self.write_out(&rows, Condition::Absent).await {
+            // Who catches the error goes on by it, so the key has to stay. It may be one that this statement has written.
+            Err(TxnError::Exists { key }) if self.remembers_reads() => {
+                let read_seq = std::mem::replace(&mut self.read_seq, self.write_seq);
+                let is_there = Box::pin(self.is_there_now(&key)).await;
+                self.read_seq = read_seq;
+                Err(if is_there? { TxnError::Exists { key } } else { changed(&key) })
+            }
+            outcome => outcome,
+        }
     }
 
     /// Writes or (`None`) deletes many keys, ascending and distinct, at once, as [`Txn::insert_new`] does. All must be as
