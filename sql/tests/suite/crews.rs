@@ -239,6 +239,29 @@ fn a_key_that_rows_in_bulk_have_met_has_to_stay() {
     });
 }
 
+/// A reference is looked up among what is committed now, and a transaction without writes ends at its snapshot.
+#[test]
+fn a_reference_that_is_taken_back_has_found_no_key_behind_the_snapshot() {
+    let cluster = Cluster::new(6, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let mut rival = connect(&cluster, first).await;
+        let mut clerk = connect(&cluster, (first + 1) % NODES).await;
+        rival
+            .sql("CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int REFERENCES parent)")
+            .await;
+        rival.sql("INSERT INTO parent VALUES (1)").await;
+        // The first one was there before.
+        for (key, failure) in [(1, None), (3, Some(SqlState::SERIALIZATION_FAILURE))] {
+            clerk.sql("BEGIN; SELECT count(*) FROM parent").await;
+            rival.sql("INSERT INTO parent SELECT max(id) + 1 FROM parent").await;
+            clerk.sql(&format!("SAVEPOINT s; INSERT INTO child VALUES ({key}); ROLLBACK TO s")).await;
+            let ended = clerk.run("COMMIT").await;
+            assert_eq!(ended.err().map(|error| error.state()), failure, "{key}");
+        }
+    });
+}
+
 /// No commit looks at the key, and the snapshot moves on at the other table's crew.
 #[test]
 fn who_has_inserted_nothing_for_a_key_does_not_find_it_gone() {
