@@ -239,6 +239,8 @@ pub struct Txn {
     marks: Vec<SeqNum>,
     /// With so many of them it is worth it to ask which are still of use.
     many_marks: usize,
+    /// It has taken writes back: what they referred to may be newer than the snapshot.
+    has_gone_back: bool,
     /// The same with where the running statement reads and begins: kept as long as they stay.
     pub(crate) points: Points,
     /// The running statement has read something at its snapshot.
@@ -301,6 +303,7 @@ impl Txn {
             statement_start: 0,
             marks: Vec::new(),
             many_marks: MANY_POINTS,
+            has_gone_back: false,
             points: Points::default(),
             statement_has_read: false,
             inside: Inside::Nothing,
@@ -953,6 +956,7 @@ impl Txn {
     pub fn take_back(&mut self, savepoint: Savepoint) {
         self.buffer.rollback_to(savepoint.0);
         self.certain.clear();
+        self.has_gone_back = true;
         if let Some(intents) = &mut self.intents {
             intents.ignore(savepoint.0 + 1, self.write_seq);
         }
@@ -1099,7 +1103,9 @@ impl Txn {
         if self.intents.is_some() {
             return Box::pin(self.commit_intents()).await;
         }
-        if self.buffer.is_empty() && self.read_ts != self.start_ts && self.remembers_reads() {
+        // Foreign keys of one that is strict go by its snapshot.
+        let is_in_doubt = self.read_ts != self.start_ts || self.has_gone_back && !self.options.is_strict;
+        if self.buffer.is_empty() && is_in_doubt && self.remembers_reads() {
             Box::pin(self.confirm_present()).await?;
         }
         if self.db.is_apart() {

@@ -122,8 +122,8 @@ impl Txn {
         Ok(found)
     }
 
-    /// Fails unless the keys that have to exist do so at the snapshot. It has moved, which looks at none of them, and a
-    /// transaction that has written nothing ends there.
+    /// Fails unless the keys that have to exist do so at the snapshot. It has moved, which looks at none of them, or they
+    /// were found later for writes that are taken back; and a transaction that has written nothing ends there.
     pub(crate) async fn confirm_present(&mut self) -> Result<(), TxnError> {
         let mut keys: Vec<Bytes> = Vec::new();
         for side in self.sides().1 {
