@@ -231,7 +231,7 @@ impl Txn {
         // What cannot go in blocks goes key by key.
         let (mut rest, mut single) = (rows, Vec::new());
         while !rest.is_empty() {
-            let fitting = if self.participant.is_there() { 0 } else { block::fitting(rest) };
+            let fitting = block::fitting(rest);
             let (part, behind) = rest.split_at(fitting.max(1));
             rest = behind;
             if fitting == 0 || !self.write_blocks(part, condition).await? {
@@ -248,8 +248,8 @@ impl Txn {
 
     async fn write_blocks(&mut self, part: &[Row], condition: Condition) -> Result<bool, TxnError> {
         let terms = self.terms(condition);
-        let Parts { participant, asking, .. } = self.parts();
-        Box::pin(participant.write_blocks(&asking, part, terms)).await
+        let Parts { participant, asking, locks, .. } = self.parts();
+        Box::pin(participant.write_blocks(&asking, locks, part, terms)).await
     }
 
     /// Is about to have intents from `first` to `last`, which the present side has.

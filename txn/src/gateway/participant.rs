@@ -463,12 +463,13 @@ impl Participant {
     pub(crate) async fn write_blocks(
         &mut self,
         asking: &Asking<'_>,
+        locks: &mut HeldLocks,
         rows: &[BlockRow],
         terms: Terms,
     ) -> Result<bool, TxnError> {
         match self {
             Participant::Here(here) => here.write_blocks(asking, rows, terms).await,
-            Participant::There(_) => Ok(false),
+            Participant::There(there) => Box::pin(there.write_blocks(asking, locks, rows, terms)).await,
         }
     }
 

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::mvcc::{RowVisitor, SeqNum};
+use cairn_kv::mvcc::block::Row as BlockRow;
+use cairn_kv::mvcc::{ProvisionalValue, RowVisitor, SeqNum};
 
 use super::buffer::{Entry, Points as SeenPoints, WriteBuffer};
 use super::follower::Near;
@@ -648,21 +649,48 @@ impl There {
         points: &SeenPoints,
         terms: Terms,
     ) -> Result<(), TxnError> {
-        let intents = asking.intents.expect("entered before the first part");
-        self.flushes += 1;
-        let request = WriteIntents {
-            identity: (&intents.identity).into(),
-            level: Level::from(terms.isolation).into(),
-            read_ts: terms.read_ts.0,
-            writes: part.iter().map(|(key, entry)| Write::new(key, &entry.values, false)).collect(),
-            absent: terms.absent,
-            own: self.own_view(asking, terms.earlier()),
-            points: points.0.to_vec(),
-        };
+        let writes = part.iter().map(|(key, entry)| Write::new(key, &entry.values, false)).collect();
+        let request = WriteIntents { points: points.0.to_vec(), ..self.lays(asking, writes, &terms) };
         self.step(asking, locks, Body::WriteIntents(request)).await?;
         // Locks on what was flushed went, or the leaseholder keeps them for those who wait.
         locks.retain(|lock| !lock.strengths().allow_writing() || !is_written_out(part, &lock.key));
         Ok(())
+    }
+
+    pub(super) async fn write_blocks(
+        &mut self,
+        asking: &Asking<'_>,
+        locks: &mut HeldLocks,
+        rows: &[BlockRow],
+        terms: Terms,
+    ) -> Result<bool, TxnError> {
+        let write = |(key, value): &BlockRow| Write {
+            key: key.clone(),
+            values: vec![ProvisionalValue { seq: terms.write_seq, value: value.clone() }],
+        };
+        let writes = rows.iter().map(write).collect();
+        let request = WriteIntents { in_blocks: true, ..self.lays(asking, writes, &terms) };
+        match self.step(asking, locks, Body::WriteIntents(request)).await?.outcome {
+            Outcome::Done(_) => Ok(true),
+            Outcome::KeyByKey(_) => Ok(false),
+            _ => Err(malformed()),
+        }
+    }
+
+    /// Is about to lay intents, by this request.
+    fn lays(&mut self, asking: &Asking<'_>, writes: Vec<Write>, terms: &Terms) -> WriteIntents {
+        let intents = asking.intents.expect("entered before the first part");
+        self.flushes += 1;
+        WriteIntents {
+            identity: (&intents.identity).into(),
+            level: Level::from(terms.isolation).into(),
+            read_ts: terms.read_ts.0,
+            writes,
+            absent: terms.absent,
+            own: self.own_view(asking, terms.earlier()),
+            points: Vec::new(),
+            in_blocks: false,
+        }
     }
 
     pub(super) async fn commit(

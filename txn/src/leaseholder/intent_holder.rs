@@ -109,6 +109,8 @@ struct Written {
     samples: Vec<Bytes>,
     /// Smallest and largest key written by itself, by what the keys of a block would have in common.
     single: BTreeMap<Bytes, (Bytes, Bytes)>,
+    /// Smallest and largest key that an earlier leaseholder has left: any between them may have been written by itself.
+    inherited: Option<(Bytes, Bytes)>,
     /// There may be a record.
     has_record: bool,
     /// Some intents may only lock.
@@ -263,9 +265,8 @@ impl IntentHolder {
     /// Whether it may have written anything between two keys of one table or index, the ends included.
     pub fn has_written(&self, first: &Bytes, last: &Bytes) -> bool {
         let written = self.written.lock();
-        let single =
-            written.single.get(&common(first)).is_some_and(|(low, high)| low <= last && high >= first);
-        single
+        let mut singles = written.single.get(&common(first)).into_iter().chain(&written.inherited);
+        singles.any(|(low, high)| low <= last && high >= first)
             || self.block_over(first).is_some()
             || self.blocks.read().range::<Bytes, _>(first..=last).next().is_some()
     }
@@ -513,29 +514,30 @@ impl IntentHolders {
         blocks: Vec<(Bytes, Bytes)>,
         least: Timestamp,
     ) -> Arc<IntentHolder> {
-        let holder = self.go_on(identity, who, spans, samples);
-        holder.blocks.write().extend(blocks);
+        let holder = self.go_on(identity, who, (spans, samples), blocks);
         holder.take_charge();
         holder.settle(|_| Some(least));
         holder
     }
 
-    /// A transaction of another node's gateway goes on whose intents an earlier leaseholder has left in these spans; `samples`:
-    /// some of their keys. Whoever has passed them has read below the present lease, and it commits above that.
+    /// A transaction of another node's gateway goes on whose intents an earlier leaseholder has left in these spans, with these blocks;
+    /// `samples`: some of their keys. Whoever has passed them has read below the present lease, and it commits above that.
     pub fn go_on(
         &self,
         identity: TxnIdentity,
         who: Requester,
-        spans: &[(Bytes, Bytes)],
-        samples: Vec<Bytes>,
+        (spans, samples): (&[(Bytes, Bytes)], Vec<Bytes>),
+        blocks: Vec<(Bytes, Bytes)>,
     ) -> Arc<IntentHolder> {
         let holder = self.enter(identity, who);
         let mut written = Written { samples, has_record: true, has_locks: true, ..Written::default() };
         if let Some((low, high)) = ends(spans) {
             holder.widen(&low, &high);
+            written.inherited = Some((low.clone(), high.clone()));
             written.bounds = Some((low, high));
         }
         *holder.written.lock() = written;
+        holder.blocks.write().extend(blocks);
         holder
     }
 

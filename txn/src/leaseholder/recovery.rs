@@ -49,7 +49,7 @@ pub struct Unfinished {
     /// Keys and bytes since the last of these.
     unsampled: (usize, usize),
     /// First and last key of its blocks.
-    blocks: Vec<(Bytes, Bytes)>,
+    pub blocks: Vec<(Bytes, Bytes)>,
     /// Where no record here says how it has ended: its keys, unless there are many, and the highest timestamp that it has written them at.
     in_doubt: Option<(Vec<Bytes>, Timestamp)>,
 }

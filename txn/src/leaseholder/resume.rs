@@ -131,8 +131,9 @@ impl Leaseholder {
         let holder = identity.map(|identity| {
             // What it was about to lay first may not be there.
             let left = unfinished.remove(&identity.txn_id);
-            let (spans, samples) = left.map(|left| (left.spans, left.samples)).unwrap_or_default();
-            self.holders.go_on(identity, who, &spans, samples)
+            let (spans, samples, blocks) =
+                left.map(|left| (left.spans, left.samples, left.blocks)).unwrap_or_default();
+            self.holders.go_on(identity, who, (&spans, samples), blocks)
         });
         let mut locks = HeldLocks::default();
         let relocked = self.relock(who, &open, &mut locks);

@@ -23,6 +23,7 @@ use super::search::Passed;
 use super::session::{Begun, Kept, Lookup, Session};
 use super::slot::KeyHash;
 use super::watched::Watch;
+use super::write_blocks::BlockRequest;
 use super::write_intents::IntentRequest;
 use super::{Leaseholder, Own};
 use crate::gateway::buffer::Points;
@@ -31,7 +32,7 @@ use crate::gateway::open_sessions::leaves_session;
 use crate::gateway::read_set::ReadSet;
 use crate::gateway::remote::clock_too_far_ahead;
 use crate::strength::Strengths;
-use crate::wire::convert::{add_reads, intervals, key_writes, malformed};
+use crate::wire::convert::{add_reads, block_rows, intervals, key_writes, malformed};
 use crate::wire::{
     self, Answer, AppliedEntry, Body, Done, FoundPoint, FoundPoints, Gateway, Identity, Locked, LockedOne,
     LockedSome, NodeId, NotLeaseholder, Objects, Outcome, ReleasedLock, Request, Row, Rows, Stamps, TxnRef,
@@ -677,6 +678,13 @@ impl Leaseholder {
             return Err(changed_leaseholder());
         }
         let holder = step.session.enter(|| self.holders.enter(identity, who));
+        if request.in_blocks {
+            let ((rows, seq), absent, patience) =
+                (block_rows(request.writes)?, request.absent, step.patience);
+            let request =
+                BlockRequest { holder: &holder, isolation, read_ts, rows: &rows, seq, absent, patience };
+            return Ok(if self.write_blocks(request).await? { DONE } else { Outcome::KeyByKey(Done {}) });
+        }
         let writes = key_writes(request.writes, &step.kept.locks, true)?;
         let keys: Vec<Bytes> = writes.iter().map(|write| write.key.clone()).collect();
         let view = request.own.unwrap_or_default();

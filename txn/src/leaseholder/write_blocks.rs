@@ -10,7 +10,8 @@
 //!   ([`super::last_write`]); of new ones one pass over the span says that they are absent;
 //! - the transaction itself has written nothing there.
 //!
-//! Where that is not so, the rows go key by key: it costs time and nothing else.
+//! Where that is not so, the rows go key by key: it costs time and nothing else. So do those of a request that is sent again, where an earlier
+//! leaseholder has laid some of them: these keys then have the same value twice, under one number.
 
 use std::sync::Arc;
 

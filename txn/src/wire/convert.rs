@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_kv::mvcc::{ProvisionalValue, SeqNum};
+use cairn_kv::mvcc::{ProvisionalValue, SeqNum, block};
 
 use super::message::{
     Identity, Level, ListedLock, Locks, ObjectLock, OwnView, PointRead, Reads, Span, SpanLook, Write,
@@ -159,6 +159,18 @@ pub fn key_writes(writes: Vec<Write>, locks: &HeldLocks, may_lock: bool) -> Resu
         })
     });
     writes.collect()
+}
+
+/// Writes that were sent to go in blocks, with their number.
+pub fn block_rows(writes: Vec<Write>) -> Result<(Vec<block::Row>, SeqNum), TxnError> {
+    let seq = writes.first().and_then(|write| write.values.first()).ok_or_else(malformed)?.seq;
+    let rows = writes.into_iter().map(|Write { key, mut values }| match values.pop() {
+        Some(only) if only.seq == seq && values.is_empty() => Ok((key, only.value)),
+        _ => Err(malformed()),
+    });
+    let rows = rows.collect::<Result<Vec<_>, _>>()?;
+    let fit = rows.is_sorted_by(|a, b| a.0 < b.0) && block::fitting(&rows) == rows.len();
+    if fit { Ok((rows, seq)) } else { Err(malformed()) }
 }
 
 /// What was read, cut into pieces of about `max_bytes`; `lease` is the one that its stamps belong to.

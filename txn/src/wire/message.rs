@@ -780,6 +780,9 @@ pub struct WriteIntents {
     /// Sequence numbers at which its values are still looked at: see [`crate::gateway::buffer::Points`].
     #[prost(uint32, repeated, tag = "7")]
     pub points: Vec<u32>,
+    /// They are to go in blocks, or not at all ([`Outcome::KeyByKey`]): each has one value, all of the same number.
+    #[prost(bool, tag = "8")]
+    pub in_blocks: bool,
 }
 
 /// Commits by one command.
@@ -889,7 +892,7 @@ pub struct Answer {
     /// How it went.
     #[prost(
         oneof = "Outcome",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 70"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 61, 70"
     )]
     pub outcome: Option<Outcome>,
 }
@@ -957,6 +960,9 @@ pub enum Outcome {
     /// Whether all intents are there that were asked for.
     #[prost(bool, tag = "60")]
     AreThere(bool),
+    /// Nothing was laid, as it cannot go in blocks.
+    #[prost(message, tag = "61")]
+    KeyByKey(Done),
     /// What a node knows of ranges, and what it leads.
     #[prost(message, tag = "70")]
     Surveyed(Surveyed),

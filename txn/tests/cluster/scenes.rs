@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::engine::Cf;
 use cairn_kv::seam::Runtime;
 use cairn_kv::sim::{Link, SimRng};
 use cairn_txn::{
@@ -184,6 +185,68 @@ fn rows_in_bulk_outlive_the_lease() {
                 rest = txn.scan(&scan, &mut row).await.expect("scan");
             }
             assert_eq!(rows, 300, "seed {seed} {how:?}");
+        });
+    }
+}
+
+/// Rows in bulk from another node take little more of the log than they have themselves.
+#[test]
+fn rows_in_bulk_go_in_blocks_from_any_node() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let leads = cluster.db(leader).expect("it runs");
+        for node in 0..NODES {
+            let mut txn = cluster.db(node).expect("it runs").begin(TxnOptions::default());
+            let rows = (0..1000).map(|row| (bytes(&format!("table{node}{row:03}")), bytes("1")));
+            txn.insert_new(rows.collect()).await.expect("none of them is there");
+            let (first, end) = (format!("table{node}"), format!("table{}", node + 1));
+            let mut locks =
+                leads.store().engine().iter(Cf::Lock, first.as_bytes(), end.as_bytes()).expect("iter");
+            let mut entries = 0;
+            locks.seek_to_first();
+            while locks.valid() {
+                entries += 1;
+                locks.next();
+            }
+            assert_eq!(entries, 2, "from node {node}");
+            txn.commit().await.expect("commit");
+        }
+    });
+}
+
+/// The next leaseholder knows the blocks of a transaction that goes on, and takes none over what that has written key by key.
+#[test]
+fn blocks_outlive_the_lease() {
+    for (seed, how) in (0..4).flat_map(|seed| [(seed, Leaves::Cedes), (seed, Leaves::Dies)]) {
+        let cluster = Cluster::new(seed, with_rows());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let db = cluster.db((leader + 1 + seed as usize % 2) % NODES).expect("it runs");
+            let row = |table: &str, row: u32| (bytes(&format!("{table}{row:03}")), bytes("1"));
+            let mut txn = db.begin(TxnOptions::default());
+            txn.put(row("loose", 7).0, bytes("1")).await.expect("put");
+            txn.insert_new((0..100).map(|at| row("table", at)).collect()).await.expect("new");
+            leave(&cluster, leader, how).await;
+            txn.begin_statement().await.expect("it goes on");
+            assert_eq!(txn.get(b"table050").await.expect("get"), Some(bytes("1")), "seed {seed} {how:?}");
+            for again in [row("loose", 7), row("table", 50)] {
+                let savepoint = txn.savepoint();
+                let again = txn.insert_new(vec![again]).await;
+                assert!(matches!(again, Err(TxnError::Exists { .. })), "seed {seed} {how:?}: {again:?}");
+                txn.rollback_to(savepoint).await.expect("nothing was locked");
+            }
+            let mut other = db
+                .begin(TxnOptions { lock_timeout: Some(Duration::from_millis(20)), ..TxnOptions::default() });
+            let locked = other.get_for_update(b"table060").await;
+            assert!(matches!(locked, Err(TxnError::LockTimeout)), "seed {seed} {how:?}: {locked:?}");
+            drop(other);
+            db.split(&bytes("table070")).await.expect("split");
+            txn.commit().await.expect("it goes on");
+            cluster.sleep_ms(1_000).await;
+            for key in ["loose007", "table000", "table069", "table070", "table099"] {
+                assert_eq!(get(&db, key).await.expect("get"), Some(bytes("1")), "seed {seed} {how:?}: {key}");
+            }
         });
     }
 }
