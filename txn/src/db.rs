@@ -1,6 +1,6 @@
 //! A node's database handle: begins transactions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -30,8 +30,8 @@ use crate::survey::Sizes;
 use crate::wire::calls::Calls;
 use crate::wire::convert::malformed;
 use crate::wire::{
-    Answer, Body, Clear, CollectGarbage, Draw, Gateway, NodeId, Outcome, Remote, Request, Span, SplitAt,
-    WIRE_VERSION,
+    Answer, Body, Clear, CollectGarbage, Draw, Gateway, LoadEntries, NodeId, Outcome, Remote, Request, Span,
+    SplitAt, WIRE_VERSION,
 };
 use crate::{CancelToken, Sizing, Txn, TxnError, TxnOptions};
 
@@ -437,40 +437,41 @@ impl Db {
 
     /// Writes many new keys, ascending and distinct, of a span that nobody reads yet and into which only this writes, as
     /// that of an index being built; they must fit a command. `entries` are as [`Load::pack`] makes them. `others` of them may
-    /// be there: then [`TxnError::Exists`] names a key that is taken. `at`: where a transaction reads that is to see them,
-    /// which began at this node's leaseholder.
+    /// have been loaded before this is called: then [`TxnError::Exists`] names a key that is taken. `at`: where a transaction reads that is to see them,
+    /// which began at this node's leaseholder. After an error any of them may be there, or come yet: the span is of no use any more.
     pub async fn load(
         self: &Arc<Db>,
         entries: Bytes,
         others: bool,
         at: Option<Timestamp>,
     ) -> Result<(), TxnError> {
-        let load = Load { ts: 0, entries };
-        let mut target = self.target();
-        if self.is_apart() {
-            let mut captains = BTreeSet::new();
-            load.for_each(|key, _| {
-                captains.insert(self.captain_of(key));
-                Ok(())
-            })?;
-            target = match captains.first() {
-                Some(captain) if captains.len() == 1 => self.crew(*captain).target(),
-                // As any other transaction.
-                _ => Target::Remote(Arc::clone(&self.first.link)),
-            };
-        }
-        match target {
-            Target::Local(leaseholder) => leaseholder.load(load, others, at).await,
-            Target::Remote(_) if at.is_some() => Err(changed_leaseholder()),
-            Target::Remote(_) => {
-                let mut rows = Vec::new();
-                load.for_each(|key, value| {
-                    rows.push((load.entries.slice_ref(key), load.entries.slice_ref(value)));
-                    Ok(())
-                })?;
-                self.begin(TxnOptions::default()).commit_new(rows).await.map(|_| ())
+        let others_upto = if others { self.now().await? } else { Timestamp::ZERO };
+        for (captain, load) in self.load_by_crew(Load { ts: 0, entries })? {
+            match self.crew(captain).target() {
+                Target::Local(leaseholder) => leaseholder.load(load, others_upto, at).await?,
+                Target::Remote(_) if at.is_some() => return Err(changed_leaseholder()),
+                Target::Remote(link) => {
+                    let body = Body::Load(LoadEntries { load, others_upto: others_upto.0 });
+                    RemoteSession::new(link, 0, None).last_step(body, &CancelToken::default()).await?;
+                }
             }
         }
+        Ok(())
+    }
+
+    /// A load by the captains of the crews that have its keys.
+    fn load_by_crew(&self, load: Load) -> Result<Vec<(RangeId, Load)>, TxnError> {
+        if !self.is_apart() {
+            return Ok(vec![(FIRST_RANGE, load)]);
+        }
+        let mut by_crew: BTreeMap<RangeId, Vec<u8>> = BTreeMap::new();
+        load.for_each(|key, value| {
+            Load::pack(by_crew.entry(self.captain_of(key)).or_default(), key, value);
+            Ok(())
+        })?;
+        let part =
+            |(captain, entries): (RangeId, Vec<u8>)| (captain, Load { ts: 0, entries: entries.into() });
+        Ok(by_crew.into_iter().map(part).collect())
     }
 
     /// A new timestamp.

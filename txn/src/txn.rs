@@ -15,14 +15,12 @@ use cairn_kv::version::in_span;
 use cairn_raft::RangeId;
 use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::join_all;
-use smallvec::smallvec;
 
 use crate::gateway::buffer::{Entry, Points, WriteBuffer, Written};
 use crate::gateway::catalog::{AllKeys, PutOff};
 use crate::gateway::circles::unless_in_circle;
 use crate::gateway::held_locks::{HeldLocks, Released};
 use crate::gateway::intents::Intents;
-use crate::gateway::over_crews::WritesByCrew;
 use crate::gateway::participant::{LockingRead, Participant, Parts, Writes};
 use crate::gateway::read_set::ReadSet;
 use crate::gateway::references::Certain;
@@ -1123,15 +1121,11 @@ impl Txn {
         }
         let entries = self.buffer.take();
         let writes = self.writes_of(entries);
-        self.commit_keys_here(writes, false).await
+        self.commit_keys_here(writes).await
     }
 
-    /// Commits `keys`, ascending and not none, of the present side alone; `absent`: none of them may exist.
-    pub(crate) async fn commit_keys_here(
-        &mut self,
-        keys: Vec<KeyWrite>,
-        absent: bool,
-    ) -> Result<Timestamp, TxnError> {
+    /// Commits `keys`, ascending and not none, of the present side alone.
+    pub(crate) async fn commit_keys_here(&mut self, keys: Vec<KeyWrite>) -> Result<Timestamp, TxnError> {
         if self.participant.is_there() {
             self.spare_last_snapshot().await?;
         }
@@ -1139,7 +1133,7 @@ impl Txn {
         let identity = self.new_identity(keys[0].key.clone());
         self.earlier_reads.append(&mut self.reads);
         let Parts { participant, asking, locks, earlier_reads, .. } = self.parts();
-        participant.commit(&asking, locks, earlier_reads, Writes { identity, read_ts, keys, absent }).await
+        participant.commit(&asking, locks, earlier_reads, Writes { identity, read_ts, keys }).await
     }
 
     /// Where the last statement of READ COMMITTED has read nothing, nothing will be at its snapshot, and the commit does not go by it: no
@@ -1152,38 +1146,6 @@ impl Txn {
         self.pin_something().await?;
         let now = self.db.now().await?;
         self.take_drawn(now)
-    }
-
-    /// Commits a transaction that does nothing but insert many keys, ascending and distinct, in one
-    /// command, which they must fit. None may exist ([`TxnError::Exists`] names one that does); this
-    /// is found out for all together, without locks. Returns the commit timestamp.
-    pub async fn commit_new(mut self, rows: Vec<(Bytes, Bytes)>) -> Result<Timestamp, TxnError> {
-        assert!(!self.has_writes() && self.locks.iter().next().is_none(), "it has done nothing before");
-        assert!(rows.is_sorted_by(|a, b| a.0 < b.0), "ascending and distinct");
-        let result = self.commit_rows(rows).await;
-        self.finish();
-        result
-    }
-
-    async fn commit_rows(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<Timestamp, TxnError> {
-        self.check_writable()?;
-        if rows.is_empty() {
-            return self.snapshot().await;
-        }
-        let writes = rows.into_iter().map(|(key, value)| {
-            check_size(&key, value.len())?;
-            let (hash, values) = (KeyHash::of(&key), smallvec![(self.write_seq, Written::Value(value))]);
-            Ok(KeyWrite { key, hash, values, locked: false, seen: None })
-        });
-        let writes = writes.collect::<Result<Vec<KeyWrite>, TxnError>>()?;
-        if !self.db.is_apart() {
-            return self.commit_keys_here(writes, true).await;
-        }
-        let mut by_crew = WritesByCrew::new();
-        for write in writes {
-            by_crew.entry(self.db.captain_of(&write.key)).or_default().push(write);
-        }
-        Box::pin(self.commit_by_crew(by_crew, true)).await
     }
 
     /// Writes of the present side, each with what is known under its lock.

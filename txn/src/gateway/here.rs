@@ -340,7 +340,7 @@ impl Here {
         reads: &mut ReadSet,
         writes: Writes,
     ) -> Result<Timestamp, TxnError> {
-        let Writes { identity, read_ts, keys, absent } = writes;
+        let Writes { identity, read_ts, keys } = writes;
         let request = CommitRequest {
             who: self.who,
             node: self.who.node,
@@ -348,7 +348,6 @@ impl Here {
             isolation: asking.options.isolation,
             read_ts,
             writes: keys,
-            absent,
             locks: locks.iter(),
             reads,
             patience: asking.patience(),
@@ -390,7 +389,7 @@ impl Here {
         what: Preparing,
         manner: Manner,
     ) -> Result<Option<Timestamp>, TxnError> {
-        let Preparing::Writes(Writes { identity, read_ts, keys, absent }) = what else {
+        let Preparing::Writes(Writes { identity, read_ts, keys }) = what else {
             let ignored = asking.intents.expect("it has intents").ignored.clone();
             let prepared = self.leaseholder.prepare_intents(self.entered(), self.who.node, ignored).await?;
             self.prepared = Some(prepared.0);
@@ -403,7 +402,6 @@ impl Here {
             isolation: asking.options.isolation,
             read_ts,
             writes: keys,
-            absent,
             reads,
             manner,
             patience: asking.patience(),

@@ -120,6 +120,7 @@ impl SentStep {
                         | Body::Decide(_)
                         | Body::End(_)
                         | Body::CollectGarbage(_)
+                        | Body::Load(_)
                 )
             ),
             is_commit: matches!(&request.body, Some(Body::Commit(_))),

@@ -32,7 +32,7 @@ use crate::{CancelToken, Txn, TxnError};
 const UNTRIED: u64 = 32;
 
 /// What a transaction commits, by the captains of the crews that have the keys.
-pub(crate) type WritesByCrew = BTreeMap<RangeId, Vec<KeyWrite>>;
+type WritesByCrew = BTreeMap<RangeId, Vec<KeyWrite>>;
 
 /// A commit over several crews.
 struct Crossing {
@@ -60,7 +60,7 @@ impl Txn {
             self.turn(captain)?;
             writes.insert(captain, self.writes_of(entries));
         }
-        self.commit_by_crew(writes, false).await
+        self.commit_by_crew(writes).await
     }
 
     /// Ends a transaction that has written nothing.
@@ -81,11 +81,7 @@ impl Txn {
     }
 
     /// Commits writes, ascending by key and not none.
-    pub(crate) async fn commit_by_crew(
-        &mut self,
-        mut writes: WritesByCrew,
-        absent: bool,
-    ) -> Result<Timestamp, TxnError> {
+    async fn commit_by_crew(&mut self, mut writes: WritesByCrew) -> Result<Timestamp, TxnError> {
         // The first crew decides where it has writes: schema changes are counted before their locks go.
         let (anchor, anchored) = writes.first_key_value().expect("there are writes");
         let (anchor, identity_key) = (*anchor, anchored[0].key.clone());
@@ -93,7 +89,7 @@ impl Txn {
         let warning = self.warning(writes.values().map(|keys| (&keys[0].key, &keys[keys.len() - 1].key)))?;
         if writes.len() == 1 && warning.is_none() && self.aside.iter().all(Side::has_no_part) {
             let (_, keys) = writes.pop_first().expect("there are some");
-            return self.commit_keys_here(keys, absent).await;
+            return self.commit_keys_here(keys).await;
         }
         self.spare_last_snapshot().await?;
         if self.wants_snapshot {
@@ -106,7 +102,7 @@ impl Txn {
         let (identity, read_ts) = (self.new_identity(identity_key), self.read_ts);
         let parts = writes.into_iter().map(|(captain, keys)| {
             let span = span_of(&keys[0].key, &keys[keys.len() - 1].key);
-            let writes = Writes { identity: identity.clone(), read_ts, keys, absent };
+            let writes = Writes { identity: identity.clone(), read_ts, keys };
             (captain, (Preparing::Writes(writes), span))
         });
         let parts = parts.collect();

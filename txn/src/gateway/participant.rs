@@ -183,8 +183,6 @@ pub(crate) struct Writes {
     pub(crate) read_ts: Timestamp,
     /// Ascending by key, and not none.
     pub(crate) keys: Vec<KeyWrite>,
-    /// None of the keys may exist.
-    pub(crate) absent: bool,
 }
 
 /// What one of several leaseholders prepares.

@@ -869,7 +869,6 @@ fn commit_of(asking: &Asking<'_>, writes: &Writes, reads: Reads) -> Commit {
         level: Level::from(asking.options.isolation).into(),
         read_ts: writes.read_ts.0,
         writes: writes.keys.iter().map(|write| Write::new(&write.key, &write.values, true)).collect(),
-        absent: writes.absent,
         reads,
         lease: 0,
     }

@@ -91,8 +91,6 @@ pub struct CommitRequest<'a> {
     pub read_ts: Timestamp,
     /// Ascending by key.
     pub writes: Vec<KeyWrite>,
-    /// None of the keys may exist.
-    pub absent: bool,
     /// Its locks: those that were read and are not written are confirmed.
     pub locks: std::slice::Iter<'a, HeldLock>,
     /// What it read.
@@ -111,8 +109,6 @@ pub(super) struct Choice<'a> {
     pub(super) isolation: Isolation,
     /// Where it read.
     pub(super) read_ts: Timestamp,
-    /// None of the keys may exist.
-    pub(super) absent: bool,
     /// What it read.
     pub(super) reads: &'a ReadSet,
 }
@@ -128,14 +124,14 @@ pub struct Committed {
 impl Leaseholder {
     /// Commits.
     pub async fn commit(self: &Arc<Leaseholder>, request: CommitRequest<'_>) -> Result<Committed, TxnError> {
-        let CommitRequest { who, node, identity, isolation, read_ts, mut writes, absent, .. } = request;
+        let CommitRequest { who, node, identity, isolation, read_ts, mut writes, .. } = request;
         let CommitRequest { locks, reads, patience, answers_first, .. } = request;
         let lease = self.lease()?;
         // The locks taken on the way go behind the latches.
         let (mut latch, taken) = self.latch_for_write(who, None, &mut writes, patience).await?;
         latch.keep_secret();
-        let choice = Choice { node, isolation, read_ts, absent, reads };
-        let commit_ts = self.validate_and_choose(&mut latch, &mut writes, choice, patience.cancel).await?;
+        let choice = Choice { node, isolation, read_ts, reads };
+        let commit_ts = self.validate_and_choose(&mut latch, &mut writes, choice).await?;
         let own = Own { latch: Some(latch.set()), ..Own::default() };
         let moves = (isolation == Isolation::Serializable).then_some(read_ts);
         if !self.store.is_alone() {
@@ -165,9 +161,8 @@ impl Leaseholder {
         latch: &mut LatchGuard,
         writes: &mut [KeyWrite],
         choice: Choice<'_>,
-        cancel: &CancelToken,
     ) -> Result<Timestamp, TxnError> {
-        self.validate(latch, writes, &choice, cancel).await?;
+        self.validate(latch, writes, &choice)?;
         let Choice { isolation, read_ts, reads, .. } = choice;
         let mut superseded = None;
         // What foreign keys rest on may be newer than the snapshot.
@@ -183,25 +178,17 @@ impl Leaseholder {
     }
 
     /// Step 2.
-    pub(super) async fn validate(
+    pub(super) fn validate(
         &self,
         latch: &mut LatchGuard,
-        writes: &mut [KeyWrite],
+        writes: &[KeyWrite],
         choice: &Choice<'_>,
-        cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        let Choice { node, isolation, read_ts, absent, reads } = *choice;
+        let Choice { node, isolation, read_ts, reads } = *choice;
         let (first, last) = (&writes[0].key, &writes.last().expect("a commit writes").key);
         latch.watch(self.watched.begin(node, first, last));
         latch.follow(self.followed.begin(first, last));
         self.validate_writes(writes, isolation, read_ts, None)?;
-        if absent
-            && !self.faults.blind_bulk
-            && let Some(existing) = self.see_committed(writes)?.iter().position(|exists| *exists)
-        {
-            self.confirm_newest(cancel).await?;
-            return Err(TxnError::Exists { key: writes[existing].key.clone() });
-        }
         if isolation == Isolation::Serializable {
             self.validate_written_reads(writes, reads, read_ts)?;
         }

@@ -83,6 +83,15 @@ impl Keys {
             Body::Warn(warn) => span(&warn.span),
             Body::DrawOver(over) => over.spans.iter().all(span),
             Body::CollectGarbage(collect) => collect.spans.iter().all(span),
+            Body::Load(entries) => {
+                let mut have = true;
+                // What is malformed is refused as that.
+                let _ = entries.load.for_each(|key, _| {
+                    have &= self.have(key);
+                    Ok(())
+                });
+                have
+            }
             _ => true,
         }
     }

@@ -1,5 +1,9 @@
 //! Loading: many new keys at once into a span that nobody reads yet and into which nothing else writes, as that of an
 //! index being built. So neither locks nor latches are needed, nor a look for readers.
+//!
+//! From another node a load is a step, the only one of its session ([`crate::wire`]): no late copy of it is taken once it is answered, when
+//! the keys may be in use. But it may be taken again under the next lease, where the answer was lost with the last one. Then it replaces what it
+//! has written itself, which it tells from what others have by the time.
 
 use std::sync::Arc;
 
@@ -7,12 +11,12 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{Effects, LOAD_FORMAT, Load};
 use cairn_kv::engine::{Ascending, Cf, SharedEngine};
-use cairn_kv::seam;
+use cairn_kv::{seam, version};
 
-use super::admit::behind;
+use super::Leaseholder;
+use super::commit::changed_leaseholder;
 use super::last_write::PART_LEN;
 use super::propose::no_timestamp;
-use super::{Leaseholder, Own};
 use crate::{CancelToken, TxnError};
 
 /// What was done for a command that is not applied yet.
@@ -28,17 +32,19 @@ impl Drop for Prepared {
 }
 
 impl Leaseholder {
-    /// Loads entries by one command, as versions of `at`, or of now. `others` may have been loaded before: then none of the keys
-    /// may exist ([`TxnError::Exists`] names one that does).
+    /// Loads entries by one command, as versions of `at`, or of now. Others may have been loaded up to `others_upto`, unless that is zero: none of
+    /// the keys may be among them ([`TxnError::Exists`] names one that is).
     pub async fn load(
         self: &Arc<Leaseholder>,
         mut load: Load,
-        others: bool,
+        others_upto: Timestamp,
         at: Option<Timestamp>,
     ) -> Result<(), TxnError> {
         // The first key of each table or index, and the last of all.
         let (mut firsts, mut last) = (Vec::<Bytes>::new(), Vec::new());
+        let mut are_own = true;
         load.for_each(|key, _| {
+            are_own &= self.has_key(key);
             if firsts.last().is_none_or(|first| first.get(..PART_LEN) != key.get(..PART_LEN)) {
                 firsts.push(Bytes::copy_from_slice(key));
             }
@@ -47,21 +53,19 @@ impl Leaseholder {
             Ok(())
         })?;
         let [first, ..] = &firsts[..] else { return Ok(()) };
+        if !are_own {
+            return Err(changed_leaseholder());
+        }
         self.make_room().await?;
         let lease = self.lease()?;
-        if others && at.is_none() {
-            // Some may have come as a transaction (`Db::load`), which is answered before its versions are in place.
-            let now = self.store.now().await.map_err(no_timestamp)?;
-            let (end, never) = (behind(&last), CancelToken::default());
-            while let Err(obstacle) = self.admit_span(first, &end, (now, Timestamp::ZERO), Own::default()) {
-                self.wait_for(obstacle, now, &never).await?;
-            }
-        }
-        if others {
+        if !others_upto.is_zero() {
             let mut data = Ascending::new(self.engine(), Cf::Data, first, &last);
             let (mut value, mut taken) = (Vec::new(), None);
             load.for_each(|key, _| {
-                if taken.is_none() && data.get(key, &mut value)? {
+                if taken.is_none()
+                    && data.get(key, &mut value)?
+                    && version::header(key, &value)?.ts <= others_upto
+                {
                     taken = Some(Bytes::copy_from_slice(key));
                 }
                 Ok(())

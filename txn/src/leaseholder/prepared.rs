@@ -227,8 +227,6 @@ pub struct Preparation<'a> {
     pub read_ts: Timestamp,
     /// Ascending by key.
     pub writes: Vec<KeyWrite>,
-    /// None of the keys may exist.
-    pub absent: bool,
     /// What it read here.
     pub reads: &'a ReadSet,
     /// What it does about others.
@@ -357,7 +355,7 @@ impl Leaseholder {
         self: &Arc<Leaseholder>,
         request: Preparation<'_>,
     ) -> Result<Option<(Arc<Prepared>, Timestamp)>, TxnError> {
-        let Preparation { who, node, identity, isolation, read_ts, mut writes, absent, .. } = request;
+        let Preparation { who, node, identity, isolation, read_ts, mut writes, .. } = request;
         let Preparation { reads, manner, patience, .. } = request;
         self.lease()?;
         if let Manner::At(ts) = manner {
@@ -369,16 +367,16 @@ impl Leaseholder {
             let Some(latch) = self.latch_at_once(who, &writes)? else { return Ok(None) };
             (latch, Vec::new())
         };
-        let choice = Choice { node, isolation, read_ts, absent, reads };
+        let choice = Choice { node, isolation, read_ts, reads };
         let ts = if let Manner::At(ts) = manner {
-            self.validate(&mut latch, &mut writes, &choice, patience.cancel).await?;
+            self.validate(&mut latch, &writes, &choice)?;
             self.see_blind_writes(&mut writes)?;
             let is_above = writes.iter().all(|write| write.seen.as_ref().is_some_and(|seen| seen.ts < ts));
             let mut only = is_above.then_some(ts);
             let Some(ts) = latch.choose(|| only.take()) else { return Ok(None) };
             ts
         } else {
-            self.validate_and_choose(&mut latch, &mut writes, choice, patience.cancel).await?
+            self.validate_and_choose(&mut latch, &mut writes, choice).await?
         };
         let what = What::Latched(Arc::clone(latch.set()), writes);
         let held = Held::Latches(latch, taken);

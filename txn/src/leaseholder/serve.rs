@@ -154,7 +154,7 @@ impl Leaseholder {
         }
         self.pass(Timestamp(request.now)).await?;
         let leaves_something = match &request.body {
-            Some(Body::WriteIntents(_)) => true,
+            Some(Body::WriteIntents(_) | Body::Load(_)) => true,
             // It names the lease under which it may begin.
             Some(Body::Commit(_)) => false,
             // A store that is alone has its next lease only by a restart, and its clock may be far ahead then.
@@ -463,6 +463,7 @@ impl Leaseholder {
                 | Body::Decide(_)
                 | Body::End(_)
                 | Body::CollectGarbage(_)
+                | Body::Load(_)
         );
         if !matches!(body, Body::Settle(_) | Body::Decide(_) | Body::End(_)) {
             // The transaction goes on otherwise.
@@ -498,6 +499,9 @@ impl Leaseholder {
             Body::CollectGarbage(collect) => {
                 let spans = collect.spans.into_iter().map(|span| (span.start, span.end));
                 garbage::collect(self, &spans.collect::<Vec<_>>(), &cancel).await.map(|()| DONE)
+            }
+            Body::Load(wire::LoadEntries { load, others_upto }) => {
+                Box::pin(self.load(load, Timestamp(others_upto), None)).await.map(|()| DONE)
             }
             _ => Err(malformed()),
         };
@@ -736,7 +740,6 @@ impl Leaseholder {
             isolation,
             read_ts,
             writes: key_writes(commit.writes, locks, false)?,
-            absent: commit.absent,
             locks: locks.iter(),
             reads: &mut *reads,
             patience: step.patience,
@@ -795,7 +798,6 @@ impl Leaseholder {
             isolation: commit.level().into(),
             read_ts: Timestamp(commit.read_ts),
             writes: key_writes(commit.writes, locks, false)?,
-            absent: commit.absent,
             reads: &*reads,
             manner: match &settle {
                 Some(settle) => Manner::At(Timestamp(settle.commit_ts)),

@@ -165,7 +165,7 @@ impl Leaseholder {
     }
 
     /// Whether each latched key has a committed value; notes what is there.
-    pub(super) fn see_committed(&self, writes: &mut [KeyWrite]) -> Result<Vec<bool>, TxnError> {
+    fn see_committed(&self, writes: &mut [KeyWrite]) -> Result<Vec<bool>, TxnError> {
         let (Some(first), Some(last)) = (writes.first(), writes.last()) else { return Ok(Vec::new()) };
         let mut data = Ascending::new(self.engine(), Cf::Data, &first.key, &last.key);
         let mut exist = Vec::with_capacity(writes.len());

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cairn_kv::effects::Load;
 use cairn_kv::mvcc::ProvisionalValue;
 use cairn_raft::command::RangeDescriptor;
 
@@ -53,7 +54,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 50, 51, 55, 60, 61, 70, 71"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 50, 51, 55, 60, 61, 70, 71"
     )]
     pub body: Option<Body>,
 }
@@ -150,6 +151,9 @@ pub enum Body {
     /// A step of its own: garbage is collected.
     #[prost(message, tag = "27")]
     CollectGarbage(CollectGarbage),
+    /// A step of its own: keys are loaded.
+    #[prost(message, tag = "46")]
+    Load(LoadEntries),
     /// A span is removed.
     #[prost(message, tag = "28")]
     Clear(Clear),
@@ -800,9 +804,6 @@ pub struct Commit {
     /// Ascending by key; never empty.
     #[prost(message, repeated, tag = "4")]
     pub writes: Vec<Write>,
-    /// None of the keys may exist.
-    #[prost(bool, tag = "5")]
-    pub absent: bool,
     /// What it read beside what was staged.
     #[prost(message, required, tag = "6")]
     pub reads: Reads,
@@ -863,6 +864,17 @@ pub struct CollectGarbage {
     /// The spans.
     #[prost(message, repeated, tag = "1")]
     pub spans: Vec<Span>,
+}
+
+/// See [`crate::Db::load`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LoadEntries {
+    /// Keys and values; the leaseholder says as of when.
+    #[prost(message, required, tag = "1")]
+    pub load: Load,
+    /// None of the keys may have been loaded up to here; zero: that need not be looked at.
+    #[prost(fixed64, tag = "2")]
+    pub others_upto: u64,
 }
 
 /// The answer to a request.

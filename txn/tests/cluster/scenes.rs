@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::effects::Load;
 use cairn_kv::engine::Cf;
 use cairn_kv::seam::Runtime;
 use cairn_kv::sim::{Link, SimRng};
@@ -249,6 +250,59 @@ fn blocks_outlive_the_lease() {
             }
         });
     }
+}
+
+fn entries(keys: impl IntoIterator<Item = String>) -> Bytes {
+    let mut entries = Vec::new();
+    keys.into_iter().for_each(|key| Load::pack(&mut entries, key.as_bytes(), b"1"));
+    entries.into()
+}
+
+/// A load whose answer was lost with the lease comes again, and is not in its own way.
+#[test]
+fn loads_outlive_the_lease() {
+    for (seed, how) in (0..12).flat_map(|seed| [(seed, Leaves::Cedes), (seed, Leaves::Dies)]) {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let db = cluster.db((leader + 1 + seed as usize % 2) % NODES).expect("it runs");
+            let loads = async {
+                for part in 0..100 {
+                    let part = entries((0..3).map(|row| format!("index{row}{part:02}")));
+                    db.load(part, true, None).await.expect("none of them is there");
+                }
+            };
+            let leaves = async {
+                cluster.outside.executor.runtime().sleep(Duration::from_micros(20_000 + seed * 333)).await;
+                leave(&cluster, leader, how).await;
+            };
+            futures_util::join!(loads, leaves);
+            for part in 0..100 {
+                let key = format!("index1{part:02}");
+                assert_eq!(get(&db, &key).await.expect("get"), Some(bytes("1")), "seed {seed} {how:?}");
+                let again = db.load(entries([key]), true, None).await;
+                assert!(matches!(again, Err(TxnError::Exists { .. })), "seed {seed} {how:?}: {again:?}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_load_goes_to_the_crews_that_have_its_keys() {
+    let cluster = Cluster::new(1, with_rows());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        cluster.split_apart(&bytes("index5"), (leader + 1) % NODES).await;
+        cluster.sleep_ms(100).await;
+        for node in 0..NODES {
+            let db = cluster.db(node).expect("it runs");
+            let keys = || (0..10).map(|row| format!("index{row}{node}"));
+            db.load(entries(keys()), true, None).await.expect("none of them is there");
+            for key in keys() {
+                assert_eq!(get(&db, &key).await.expect("get"), Some(bytes("1")), "{key}");
+            }
+        }
+    });
 }
 
 /// Counts in a row at one node, by one transaction after the other, while the lease leaves another one. What the row has in
@@ -588,8 +642,11 @@ fn a_long_scan_goes_on_at_its_gateway() {
             let leader = cluster.up().await;
             let (leads, db) = (cluster.db(leader).expect("it runs"), cluster.db((leader + 1) % NODES));
             let db = db.expect("it runs");
-            let rows = (0..ROWS).map(|row| (bytes(&format!("k{row:04}")), bytes("0"))).collect();
-            leads.begin(TxnOptions::default()).commit_new(rows).await.expect("new");
+            let mut txn = leads.begin(TxnOptions::default());
+            for row in 0..ROWS {
+                txn.put(bytes(&format!("k{row:04}")), bytes("0")).await.expect("put");
+            }
+            txn.commit().await.expect("commit");
             // Until its replica's past is complete.
             cluster.sleep_ms(6_000).await;
             let mut apart = 0;
