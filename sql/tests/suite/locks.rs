@@ -208,6 +208,41 @@ fn a_conflict_that_changes_no_answer_is_nobodys_business() {
     });
 }
 
+/// What [`too_late`] needs.
+const NAMED: &str =
+    "CREATE TABLE t (a bigint PRIMARY KEY, name bigint, b bigint); INSERT INTO t VALUES (1, 11, 0)";
+
+/// The open transaction meets a conflict that changes none of its answers. `before` is sent with the statement that does.
+async fn too_late(one: &mut Session, other: &mut Session, before: &str) -> Result<(), String> {
+    sql(one, "SELECT name FROM t WHERE a = 1").await;
+    sql(other, "UPDATE t SET b = b + 1 WHERE a = 1").await;
+    attempt(one, &format!("{before} UPDATE t SET b = b + 100 WHERE a = 1")).await.map(|_| ())
+}
+
+#[test]
+fn who_has_locked_a_table_runs_again_and_lets_nobody_in() {
+    with_nodes(1, |world, nodes| async move {
+        let runtime = Tasks(Arc::clone(&world.executor));
+        let (mut other, mut waiter) = (session(&nodes[0], 1), session(&nodes[0], 3));
+        sql(&mut other, NAMED).await;
+        sql(&mut other, "CREATE TABLE aside ()").await;
+        for node in &nodes {
+            let mut one = session(node, 2);
+            sql(&mut other, "UPDATE t SET b = 0").await;
+            sql(&mut one, "BEGIN; LOCK aside NOWAIT").await;
+            let goes_on = async {
+                runtime.sleep(Duration::from_millis(100)).await;
+                too_late(&mut one, &mut other, "").await.expect("it runs again");
+                runtime.sleep(Duration::from_millis(100)).await;
+                sql(&mut one, "COMMIT").await;
+            };
+            let waits = sql(&mut waiter, "BEGIN; LOCK aside; SELECT b FROM t; COMMIT");
+            assert_eq!(futures_util::join!(waits, goes_on).0, [[101]]);
+            one.close().await;
+        }
+    });
+}
+
 /// The snapshot has to move past the TRUNCATE while the table is locked, before the statement has begun to read.
 #[test]
 fn a_statement_that_runs_again_leaves_the_one_before_it_alone() {
@@ -320,19 +355,24 @@ fn a_first_statement_that_has_failed_has_read_all_the_same() {
 }
 
 #[test]
-fn a_table_that_a_routine_has_locked_is_not_let_go_of_in_silence() {
+fn a_table_that_was_locked_is_not_let_go_of_in_silence() {
     with_nodes(1, |world, nodes| async move {
         let runtime = Tasks(Arc::clone(&world.executor));
         let (mut other, mut one) = (session(&nodes[0], 1), session(&nodes[0], 2));
         sql(&mut other, "CREATE TABLE mine (k bigint); CREATE TABLE theirs (k bigint)").await;
-        sql(&mut one, "BEGIN; DO $$ BEGIN LOCK mine; END $$").await;
-        sql(&mut other, "BEGIN; LOCK theirs").await;
-        let closes_circle = async {
-            runtime.sleep(Duration::from_millis(100)).await;
-            attempt(&mut one, "TABLE theirs").await
-        };
-        let (first, second) = futures_util::join!(attempt(&mut other, "TABLE mine; COMMIT"), closes_circle);
-        assert!(first.and(second).expect_err("one of them has lost its lock").starts_with("40P01"));
+        for locks in ["BEGIN; LOCK mine", "BEGIN; DO $$ BEGIN LOCK mine; END $$"] {
+            sql(&mut one, locks).await;
+            sql(&mut other, "BEGIN; LOCK theirs").await;
+            let closes_circle = async {
+                runtime.sleep(Duration::from_millis(100)).await;
+                attempt(&mut one, "TABLE theirs").await
+            };
+            let (first, second) =
+                futures_util::join!(attempt(&mut other, "TABLE mine; COMMIT"), closes_circle);
+            assert!(first.and(second).expect_err("one of them has lost its lock").starts_with("40P01"));
+            sql(&mut one, "ROLLBACK").await;
+            sql(&mut other, "ROLLBACK").await;
+        }
     });
 }
 
