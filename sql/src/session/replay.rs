@@ -205,6 +205,7 @@ fn is_repeatable(statement: &Statement) -> bool {
             | S::SetSnapshot(_)
             | S::SetSessionCharacteristics(_)
             | S::SetConstraints(_)
+            | S::LockTable(_)
             | S::CreateTable(_)
             | S::DropTable(_)
             | S::CreateIndex(_)

@@ -743,8 +743,9 @@ impl Transaction {
         self.options.read_only = self.modes.read_only;
         self.txn.set_read_only(self.modes.read_only);
         (self.explicit, self.shared, self.failed, self.is_ending) = (false, false, false, false);
-        // A first statement that starts over would let go of its locks.
-        self.statements = u64::from(has_locks);
+        // A first statement that starts over would let go of its locks. None does behind LOCK TABLE, where modes may still be set.
+        let has_only_locked = self.statements == 0 && self.has_asked_for_locks;
+        self.statements = u64::from(has_locks && !has_only_locked);
         self.locked.clear();
         (self.unlocked, self.is_watched) = (None, false);
         self.savepoints.clear();
