@@ -243,6 +243,24 @@ fn who_has_locked_a_table_runs_again_and_lets_nobody_in() {
     });
 }
 
+#[test]
+fn execute_does_not_run_again_as_another_statement_of_the_same_name() {
+    with_nodes(1, |_, nodes| async move {
+        let (mut other, mut one) = (session(&nodes[0], 1), session(&nodes[0], 2));
+        sql(&mut other, NAMED).await;
+        sql(&mut other, "CREATE TABLE log (v bigint)").await;
+        for (closed, runs_again) in [("spare", true), ("logs", false)] {
+            sql(&mut one, "DEALLOCATE ALL; PREPARE logs AS INSERT INTO log VALUES (1)").await;
+            sql(&mut one, "BEGIN; EXECUTE logs").await;
+            one.close_statement(closed);
+            one.parse(closed, "INSERT INTO log VALUES (2)", &[]).await.expect("the name is free");
+            assert_eq!(too_late(&mut one, &mut other, "").await.is_ok(), runs_again, "{closed}");
+            sql(&mut one, "COMMIT").await;
+            assert_eq!(sql(&mut other, "TABLE log").await, [[1]], "{closed}");
+        }
+    });
+}
+
 /// The snapshot has to move past the TRUNCATE while the table is locked, before the statement has begun to read.
 #[test]
 fn a_statement_that_runs_again_leaves_the_one_before_it_alone() {
