@@ -18,6 +18,7 @@ impl Session {
     /// The prepared query that EXECUTE names, and its present plan.
     pub(super) async fn executed(&mut self, execute: &Execute) -> Result<(Arc<Prepared>, Arc<Compiled>)> {
         let name = &execute.name.name;
+        self.journal.note_executed(name);
         let prepared = self.statements.get(name).ok_or_else(|| no_statement(name))?;
         let compiled = self.compile_for_values(&prepared).await?.ok_or_else(|| no_statement(name))?;
         match &compiled.planned {

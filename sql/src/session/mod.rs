@@ -587,6 +587,7 @@ impl Session {
     /// Close of a statement.
     pub fn close_statement(&mut self, name: &str) {
         self.statements.remove(name);
+        self.journal.note_renamed(name);
     }
 
     /// Close of a portal.

@@ -177,6 +177,7 @@ impl Session {
         let origin = (!name.is_empty()).then(|| Origin::new(text.clone(), false, self.now()));
         let prepared = self.make_prepared(parsed.map(|p| p.statement), text, given, origin).await?;
         self.statements.put(name.to_owned(), prepared);
+        self.journal.note_renamed(name);
         Ok(())
     }
 

@@ -60,6 +60,8 @@ pub struct Journal {
     pub(super) running: Option<Act>,
     /// Whether that shares its transaction.
     in_block: bool,
+    /// Names that EXECUTE has looked up, and would again.
+    executed: BTreeSet<String>,
 }
 
 /// A statement that has run.
@@ -168,6 +170,22 @@ impl Journal {
     pub(super) fn give_up(&mut self) {
         self.clear();
         self.is_broken = true;
+        // Not when a transaction begins: its first statement has looked before.
+        self.executed.clear();
+    }
+
+    /// EXECUTE looks for a prepared statement.
+    pub(super) fn note_executed(&mut self, name: &str) {
+        if !self.executed.contains(name) {
+            self.executed.insert(name.to_owned());
+        }
+    }
+
+    /// By Parse or Close a name stands for another statement from now on, or for none.
+    pub(super) fn note_renamed(&mut self, name: &str) {
+        if self.executed.contains(name) {
+            self.give_up();
+        }
     }
 
     /// All answers so far are sent.
