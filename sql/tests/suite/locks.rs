@@ -261,6 +261,42 @@ fn execute_does_not_run_again_as_another_statement_of_the_same_name() {
     });
 }
 
+#[test]
+fn what_was_prepared_and_deallocated_stays_so_when_its_transaction_runs_again() {
+    with_nodes(1, |_, nodes| async move {
+        let mut other = session(&nodes[0], 1);
+        sql(&mut other, NAMED).await;
+        sql(&mut other, "CREATE TABLE log (v bigint)").await;
+        let anew = "DEALLOCATE logs; PREPARE logs AS INSERT INTO log VALUES (2)";
+        let counts = "INSERT INTO log SELECT count(*) FROM pg_prepared_statements";
+        // What the client has the answers of, and what it sends with the conflict; what is logged, if it gets through.
+        let cases = [
+            (format!("{anew}; EXECUTE logs"), "", Some(2)),
+            ("EXECUTE logs; DEALLOCATE spare; PREPARE more AS SELECT 1".to_owned(), "", Some(1)),
+            ("INSERT INTO log VALUES (3); DEALLOCATE ALL".to_owned(), "", Some(3)),
+            (format!("EXECUTE logs; {anew}"), "", None),
+            ("EXECUTE logs; DEALLOCATE ALL".to_owned(), "", None),
+            (format!("{counts}; DEALLOCATE spare"), "", None),
+            ("EXECUTE logs".to_owned(), "DEALLOCATE spare;", None),
+        ];
+        for node in &nodes {
+            for (told, untold, logged) in &cases {
+                let mut one = session(node, 2);
+                sql(&mut other, "DELETE FROM log").await;
+                sql(&mut one, "PREPARE logs AS INSERT INTO log VALUES (1); PREPARE spare AS SELECT 1").await;
+                sql(&mut one, &format!("BEGIN; {told}")).await;
+                let outcome = too_late(&mut one, &mut other, untold).await;
+                sql(&mut one, "COMMIT").await;
+                match *logged {
+                    Some(v) => assert_eq!(sql(&mut other, "TABLE log").await, [[v]], "{told}: {outcome:?}"),
+                    None => assert!(outcome.expect_err(told).starts_with("40001"), "{told}"),
+                }
+                one.close().await;
+            }
+        }
+    });
+}
+
 /// The snapshot has to move past the TRUNCATE while the table is locked, before the statement has begun to read.
 #[test]
 fn a_statement_that_runs_again_leaves_the_one_before_it_alone() {
