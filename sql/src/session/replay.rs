@@ -14,8 +14,11 @@
 //! too late for cannot change again before it is through, and mostly it runs once more and no more. Where the locks are gone (a
 //! deadlock, a leaseholder that has died) it is run again only if no answer that the client has came with one.
 //!
+//! **PREPARE and DEALLOCATE are passed over**, as Parse and Close are: no rollback undoes them. That takes a client that has
+//! their answers, so that nothing before them can fail any more, and no earlier EXECUTE of the same name.
+//!
 //! **Not run again** is what a rollback does not undo or what would not be the same: COPY, cursors and portals that are read in pieces, advisory
-//! locks, `setval`, PREPARE, and schema changes once the client has seen of them, as new objects have new numbers. Nor is
+//! locks, `setval`, a look at `pg_prepared_statements`, and schema changes once the client has seen of them, as new objects have new numbers. Nor is
 //! a transaction that takes more than [`MOST_BYTES`]. After a conflict that leaves a client its savepoints, as a deadlock or one of REPEATABLE READ
 //! does, it is for the client to go on from there.
 
@@ -149,12 +152,17 @@ impl Act {
         }
     }
 
-    fn is_repeatable(&self) -> bool {
+    /// `None`: a query that has found its plan, or nothing.
+    fn statement(&self) -> Option<&Statement> {
         match self {
-            Act::Execute(execute) => execute.prepared.statement.as_deref().is_none_or(is_repeatable),
-            Act::Query(_) => true,
-            Act::Item(item) => is_repeatable(&item.statement),
+            Act::Execute(execute) => execute.prepared.statement.as_deref(),
+            Act::Query(_) => None,
+            Act::Item(item) => Some(&*item.statement),
         }
+    }
+
+    fn is_repeatable(&self) -> bool {
+        self.statement().is_none_or(is_repeatable)
     }
 }
 
@@ -188,13 +196,19 @@ impl Journal {
         }
     }
 
+    /// Whether it is PREPARE or DEALLOCATE, and nothing so far would run otherwise behind it.
+    fn may_pass_over(&self, act: &Act) -> bool {
+        match act.statement() {
+            Some(Statement::Prepare(prepare)) => !self.executed.contains(&prepare.name.name),
+            Some(Statement::Deallocate(Some(name))) => !self.executed.contains(&name.name),
+            Some(Statement::Deallocate(None)) => self.executed.is_empty(),
+            _ => false,
+        }
+    }
+
     /// All answers so far are sent.
     pub(super) fn tell(&mut self) {
         self.told = self.steps.len();
-    }
-
-    fn told(&self) -> &[Step] {
-        &self.steps[..self.told]
     }
 }
 
@@ -375,7 +389,8 @@ impl Session {
         let has_locks = txn.has_promised_locks();
         let drawn = self.effects.lock().drawn.take();
         let journal = &mut self.journal;
-        let (Some(act), Some(drawn)) = (act.filter(Act::is_repeatable), drawn) else {
+        let act = act.filter(|act| act.is_repeatable() || error.is_none() && journal.may_pass_over(act));
+        let (Some(act), Some(drawn)) = (act, drawn) else {
             return journal.give_up();
         };
         journal.bytes += size_of::<Step>() + act.weight() + drawn.len() * size_of::<Draw>();
@@ -405,7 +420,8 @@ impl Session {
         }
         let is_deadlock = error.state() == SqlState::DEADLOCK;
         let is_known = |step: &Step| step.answer.is_some() && !(is_deadlock && step.has_locks);
-        if !journal.told().iter().all(is_known) {
+        let (told, untold) = journal.steps.split_at(journal.told);
+        if !told.iter().all(is_known) || !untold.iter().all(|step| step.act.is_repeatable()) {
             return false;
         }
         let Some(txn) = self.txn.as_deref() else { return true };
@@ -526,6 +542,19 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<(), Option<SqlError>> {
         for (position, step) in steps.iter_mut().enumerate() {
+            if !step.act.is_repeatable() {
+                // A routine may have gone another way this time.
+                if !self.journal.may_pass_over(&step.act) {
+                    return Err(None);
+                }
+                if let Act::Execute(execute) = &step.act
+                    && live.numbers.contains(&execute.number)
+                {
+                    let portal = Portal { state: PortalState::Done, ..execute.portal(self.here()) };
+                    self.portals.insert(execute.name.clone(), Box::new(portal));
+                }
+                continue;
+            }
             let (start, is_told) = (sink.mark(), position < told);
             self.ensure_transaction();
             self.enter_step(step.time, step.in_block, step.drawn.clone());
@@ -616,6 +645,7 @@ impl Session {
     async fn begin_again(&mut self, keeps_locks: bool) -> bool {
         self.effects.lock().begin_again();
         self.routines.notices.clear();
+        self.journal.executed.clear();
         let Some(mut txn) = self.txn.take() else { return false };
         self.end_portals();
         self.leave(&txn).await;

@@ -11,7 +11,7 @@ use super::node::SqlNode;
 use super::past::catalog_of_rights;
 use super::settings::Settings;
 use super::statements::Statements;
-use super::view::View;
+use super::view::{Effects, View};
 use crate::Result;
 use crate::batch::Batch;
 use crate::bind::check_domain;
@@ -43,6 +43,7 @@ struct Inner {
     database: String,
     cursors: Arc<Mutex<Vec<CursorEntry>>>,
     statements: Statements,
+    effects: Arc<Mutex<Effects>>,
     acting: Acting,
     environment: Arc<str>,
     /// The greatest [`Basis`] of what was asked so far.
@@ -69,6 +70,7 @@ impl Source {
             database: view.database.clone(),
             cursors: view.cursors.clone(),
             statements: view.statements.clone(),
+            effects: view.effects.clone(),
             acting: view.acting.clone(),
             environment: view.environment.clone(),
             basis: AtomicU8::new(Basis::Catalog as u8),
@@ -290,6 +292,8 @@ impl CatalogSource for Source {
     }
 
     fn prepared(&self) -> Vec<PreparedEntry> {
+        // Run again, it would see what has been prepared since.
+        self.0.effects.lock().drawn.settle();
         self.by(Basis::Moment).statements.shown()
     }
 
