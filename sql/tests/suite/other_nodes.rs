@@ -1,10 +1,14 @@
 //! Statements that read no table's rows, right after another node has changed the catalog.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_kv::seam::Runtime;
 use cairn_sql::SqlState;
 
 use crate::nodes::{Client, with_nodes};
 use crate::sink::Texts;
-use crate::world::Fate;
+use crate::world::{Fate, Tasks};
 
 #[test]
 fn utilities_are_bound_to_what_another_node_has_just_changed() {
@@ -135,6 +139,25 @@ fn a_parameter_names_what_another_node_has_just_made() {
         user.0.execute("", 0, &mut answers).await.expect("runs");
         user.0.sync(false, &mut answers).await.expect("ends");
         assert_eq!(answers.rows, ["u"]);
+    });
+}
+
+#[test]
+fn who_waits_for_the_leaseholder_to_read_a_parameter_can_be_canceled() {
+    with_nodes(1, |world, [_near, far]| async move {
+        let runtime = Tasks(Arc::clone(&world.executor));
+        let mut user = Client::new(&far, 1);
+        user.sql("PREPARE named AS SELECT $1::regclass::text").await;
+        world.line.set_always(Some(Fate::Lost));
+        let (cancel, values) = (user.0.cancel_token(), [Some("pg_class".into())]);
+        let cancels = async {
+            runtime.sleep(Duration::from_millis(10)).await;
+            cancel.cancel();
+            runtime.sleep(Duration::from_millis(10)).await;
+            world.line.set_always(None);
+        };
+        let (bound, ()) = futures_util::join!(user.0.bind("", "named", &[], &values, &[]), cancels);
+        assert_eq!(bound.unwrap_err().state(), SqlState::QUERY_CANCELED);
     });
 }
 
