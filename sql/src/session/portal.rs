@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_txn::{CancelToken, Savepoint, View};
+use cairn_txn::{Savepoint, View};
 
 use super::plan_cache::{Compiled, PlanKey};
 use super::run::Fetch;
@@ -243,9 +243,7 @@ impl Session {
         let Some(compiled) = self.compile_prepared(prepared).await? else { return Ok(None) };
         let asks = compiled.query.as_ref().is_some_and(|query| query.reads_catalog || query.is_unconfirmed);
         if asks && self.is_of_present(&compiled) && prepared.types.iter().any(|ty| !is_plain_type(ty.kind)) {
-            // At Bind the session's token is still that of the statement before.
-            let never = CancelToken::default();
-            Box::pin(self.node.catch_up(&never)).await?;
+            Box::pin(self.node.catch_up(&self.cancel)).await?;
             return Box::pin(self.compile_prepared(prepared)).await;
         }
         Ok(Some(compiled))
