@@ -156,6 +156,35 @@ fn outage(is_killed: bool) -> u64 {
 }
 
 #[test]
+fn who_has_waited_long_for_a_leaseholder_is_answered_as_soon_as_there_is_one() {
+    for seed in 0..6 {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let (node, other) = ((leader + 1) % NODES, (leader + 2) % NODES);
+            cluster.sleep_ms(300).await;
+            cluster.crash(leader);
+            cluster.crash(other);
+            let served = async {
+                // Until the pauses between its attempts are as long as they get.
+                cluster.sleep_ms(4_000).await;
+                cluster.start(other).await;
+                cluster.leader(3_000).await;
+                cluster.now_ms()
+            };
+            let answered = async {
+                let db = cluster.db(node).expect("it runs");
+                let written = cluster.on(node, async move { put_again(&db, "a", "1").await }).await;
+                written.expect("it runs").expect("written");
+                cluster.now_ms()
+            };
+            let (served, answered) = futures_util::join!(served, answered);
+            assert!(answered < served + 35, "seed {seed}: served at {served} ms, answered at {answered}");
+        });
+    }
+}
+
+#[test]
 fn a_killed_leaseholder_is_replaced_within_a_second() {
     let longest = outage(true);
     assert!(longest < 1_000, "for {longest} ms nothing was committed");
