@@ -422,7 +422,7 @@ impl RemoteLeaseholder {
         let env = self.store.env();
         let mut changes = self.store.lease_changes();
         let (mut failing_since, mut pause) = (None, FIRST_PAUSE);
-        let mut unknown = None;
+        let (mut unknown, mut known) = (None, None);
         loop {
             let gateway = step.map_or_else(|| self.gateway(), |step| step.gateway);
             let node = self.leaseholder.load(Ordering::SeqCst);
@@ -497,6 +497,12 @@ impl RemoteLeaseholder {
             let since = *failing_since.get_or_insert(now);
             if now - since > PATIENCE.as_nanos() as u64 {
                 return Err(unknown.map_or(Failed::NotSent(reason), Failed::Unknown));
+            }
+            // Who is elected, or has gathered, is about to serve, and nothing tells when it does.
+            let fence = self.sessions.lock().fence();
+            let news = Some((self.hint(), fence));
+            if known != news {
+                (known, pause) = (news, FIRST_PAUSE);
             }
             tokio::select! {
                 biased;
