@@ -191,6 +191,40 @@ fn a_killed_leaseholder_is_replaced_within_a_second() {
 }
 
 #[test]
+fn a_request_that_begins_right_behind_an_election_does_not_wait_for_the_dead() {
+    for seed in 0..4 {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let (one, other) = ((leader + 1) % NODES, (leader + 2) % NODES);
+            // So the lease comes some time after the election.
+            let slow = Link { delay_nanos: (5_000_000, 6_000_000), ..Link::default() };
+            cluster.network.set_link(id(one), id(other), slow);
+            cluster.network.set_link(id(other), id(one), slow);
+            cluster.sleep_ms(1_000).await;
+            cluster.crash(leader);
+            let killed = cluster.now_ms();
+            let follows = |(node, next): &(usize, usize)| {
+                let db = cluster.db(*node).expect("it runs");
+                db.store().leaseholder_hint(cairn_raft::store::FIRST_RANGE) == Some(id(*next))
+            };
+            let node = loop {
+                if let Some((node, _)) = [(one, other), (other, one)].into_iter().find(follows) {
+                    break node;
+                }
+                assert!(cluster.now_ms() < killed + 3_000, "seed {seed}: nobody is elected");
+                cluster.sleep_ms(1).await;
+            };
+            let (db, begun) = (cluster.db(node).expect("it runs"), cluster.now_ms());
+            let written = cluster.on(node, async move { put_again(&db, "a", "1").await }).await;
+            written.expect("it runs").expect("written");
+            let took = cluster.now_ms() - begun;
+            assert!(took < 300, "seed {seed}: {took} ms");
+        });
+    }
+}
+
+#[test]
 fn a_leaseholder_that_is_cut_off_is_replaced_within_a_second() {
     let longest = outage(false);
     assert!(longest < 1_000, "for {longest} ms nothing was committed");
