@@ -61,6 +61,8 @@ pub struct RemoteLeaseholder {
     hints: Hints,
     /// The node that has the lease, as far as known.
     leaseholder: AtomicU64,
+    /// A new one has asked for the sessions.
+    gathered: Notify,
     /// Nodes that may have it.
     contacts: Mutex<Vec<NodeId>>,
     /// The newest that answers have told.
@@ -173,6 +175,7 @@ impl RemoteLeaseholder {
             hints,
             incarnation: AtomicU64::new(incarnation),
             leaseholder: AtomicU64::new(leaseholder),
+            gathered: Notify::new(),
             contacts: Mutex::default(),
             watch: Mutex::default(),
             announcements: AtomicU64::new(0),
@@ -256,6 +259,7 @@ impl RemoteLeaseholder {
             let gateway = self.gateway();
             (gateway, open.tell(gateway, lease, nanos, unsure), open.oldest())
         };
+        self.gathered.notify_waiters();
         let announcement = 1 + self.announcements.fetch_add(1, Ordering::SeqCst);
         let oldest_read = self.live.oldest().0;
         *self.announced.lock() = (oldest_read, oldest_txn);
@@ -526,12 +530,14 @@ impl RemoteLeaseholder {
     ) -> Result<Bytes, CallError> {
         let mut call = self.remote.call(node, request);
         loop {
-            tokio::select! {
+            let next = tokio::select! {
                 biased;
                 answer = &mut call => return answer,
-                true = changes.changed() => {}
-            }
-            if self.hint().is_some_and(|hint| hint != node) {
+                true = changes.changed() => self.hint(),
+                // The store may have heard of the election before the request began.
+                () = self.gathered.notified() => Some(self.leaseholder.load(Ordering::SeqCst)),
+            };
+            if next.is_some_and(|next| next != node) {
                 return Err(CallError::Unknown("the lease has moved".into()));
             }
         }
