@@ -231,6 +231,37 @@ fn a_leaseholder_that_is_cut_off_is_replaced_within_a_second() {
 }
 
 #[test]
+fn a_node_that_is_about_to_serve_keeps_requests_until_it_does() {
+    use cairn_raft::store::FIRST_RANGE;
+    use cairn_txn::wire::Request;
+    use prost::Message;
+
+    let cluster = Cluster::new(0, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let next = (leader + 1) % NODES;
+        cluster.sleep_ms(1_000).await;
+        // Its gateway is waited for.
+        cluster.crash((leader + 2) % NODES);
+        assert!(cluster.cede(leader, next).await);
+        let (db, ceded) = (cluster.db(next).expect("it runs"), cluster.now_ms());
+        while db.store().leaseholder_hint(FIRST_RANGE) != Some(id(next)) {
+            assert!(cluster.now_ms() < ceded + 1_000, "it is not elected");
+            cluster.sleep_ms(1).await;
+        }
+        assert!(!db.has_lease());
+        let request = Bytes::from(Request { range: FIRST_RANGE, ..Request::default() }.encode_to_vec());
+        let asked = async move {
+            db.serve(request).await;
+            db.has_lease()
+        };
+        assert_eq!(cluster.on(next, asked).await, Some(true));
+        let took = cluster.now_ms() - ceded;
+        assert!(took < 150, "{took} ms");
+    });
+}
+
+#[test]
 fn a_lease_that_is_ceded_moves_within_a_tenth_of_a_second() {
     let mut longest = 0;
     for seed in seeds(20) {
