@@ -17,6 +17,7 @@ use cairn_kv::Timestamp;
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{RangeId, Ranges};
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 
 use crate::db::Target;
 use crate::gateway::remote::{Asked, RemoteLeaseholder};
@@ -30,10 +31,15 @@ use crate::{CancelToken, Db, Scan, TxnError};
 /// Between two questions for a commit whose keys change hands.
 const TRY_AGAIN: Duration = Duration::from_millis(5);
 
+/// For so long a request waits at a node that is elected, and does not serve yet.
+const TENURE_IS_DUE: Duration = Duration::from_millis(200);
+
 /// A crew, and where its leaseholder is.
 pub(crate) struct Crew {
     pub(crate) captain: RangeId,
     target: RwLock<Target>,
+    /// That is another one.
+    turned: Notify,
     /// The way to its leaseholder on another node.
     pub(crate) link: Arc<RemoteLeaseholder>,
     /// To follow its lease ([`crate::leaseholder::tenure`]).
@@ -64,7 +70,8 @@ impl Duty {
 impl Crew {
     pub(crate) fn new(link: Arc<RemoteLeaseholder>) -> Arc<Crew> {
         let target = RwLock::new(Target::Remote(Arc::clone(&link)));
-        Arc::new(Crew { captain: link.captain(), target, link, following: Duty::default() })
+        let (turned, following) = (Notify::new(), Duty::default());
+        Arc::new(Crew { captain: link.captain(), target, turned, link, following })
     }
 
     /// Where requests go now.
@@ -96,6 +103,26 @@ impl Crew {
     /// Requests go to `target` from now on.
     pub(crate) fn turn_to(&self, target: Target) {
         *self.target.write() = target;
+        self.turned.notify_waiters();
+    }
+
+    /// Its leaseholder, if that is on this node or about to be. To a request that waits for it nothing happens but that it is late.
+    pub(crate) async fn due_leaseholder(&self) -> Option<Arc<Leaseholder>> {
+        let store = &self.link.store;
+        let (mut changes, mut patience) = (store.lease_changes(), None);
+        loop {
+            let turned = self.turned.notified();
+            let leaseholder = self.leaseholder();
+            if leaseholder.is_some() || !self.link.is_led_here() {
+                return leaseholder;
+            }
+            tokio::select! {
+                biased;
+                () = turned => {}
+                true = changes.changed() => {}
+                () = patience.get_or_insert_with(|| store.env().runtime.sleep(TENURE_IS_DUE)) => return None,
+            }
+        }
     }
 
     /// The tenure of `leaseholder` is over: requests go elsewhere.

@@ -370,9 +370,13 @@ impl Db {
         if let Some(Request { gateway, body: Some(Body::Tell(tell)), .. }) = &request {
             return crew.link.tell(gateway.node, tell.lease, self.config.faults.resume_unsure);
         }
-        match crew.target() {
-            Target::Local(leaseholder) => leaseholder.serve(request).await,
-            Target::Remote(link) => link.refuse(),
+        let leaseholder = match crew.leaseholder() {
+            None => crew.due_leaseholder().await,
+            serving => serving,
+        };
+        match leaseholder {
+            Some(leaseholder) => leaseholder.serve(request).await,
+            None => crew.link.refuse(),
         }
     }
 

@@ -305,6 +305,13 @@ impl RemoteLeaseholder {
         }
     }
 
+    /// Whether this node's store leads the captain, with its lease or not yet.
+    pub(crate) fn is_led_here(&self) -> bool {
+        self.hint() == Some(self.node)
+            && self.store.descriptor(self.captain).is_some_and(|range| range.is_captain())
+            && !self.store.is_closed()
+    }
+
     /// `node` did not answer, or does not have the lease; it says that `told` does.
     fn turn_from(&self, node: NodeId, told: Option<NodeId>) {
         let after = |nodes: &[NodeId]| {
