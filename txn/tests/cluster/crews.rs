@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::sim::Link;
-use cairn_txn::{CancelToken, Db, DbConfig, Faults, Isolation, LockStrength, Progress, TxnError, TxnOptions};
+use cairn_txn::{
+    CancelToken, Db, DbConfig, Faults, Isolation, LockStrength, Progress, Txn, TxnError, TxnOptions,
+};
 use tokio::sync::Notify;
 
 use super::bytes;
@@ -859,5 +861,94 @@ fn a_commit_that_is_refused_for_keys_of_another_crew_leaves_no_intents() {
         assert!(is_retried(&outcome), "what it has read is another crew's: {outcome:?}");
         assert_eq!(older.get_for_update(b"a").await.expect("free"), None);
         older.rollback().await;
+    });
+}
+
+/// Has locked and written the keys that the first crew lacks.
+async fn about_to_commit(db: &Arc<Db>) -> Txn {
+    let mut txn = db.begin(TxnOptions::default());
+    for key in ["m", "t"] {
+        txn.get_for_update(key.as_bytes()).await.expect("free");
+        txn.put(bytes(key), bytes("new")).await.expect("put");
+    }
+    txn
+}
+
+/// Whether the last key is locked by who `skips` what others have, or else fails for it.
+async fn is_free(db: &Arc<Db>, skips: bool) -> bool {
+    let mut txn = db.begin(TxnOptions::default());
+    if skips {
+        let keys = [bytes("t")];
+        return txn.lock_some(&keys, LockStrength::Exclusive, 1, None).await.expect("an answer") == [0];
+    }
+    txn.try_lock(b"t", LockStrength::Exclusive).await.expect("an answer")
+}
+
+#[test]
+fn who_waits_for_no_lock_gets_that_of_a_commit_which_was_acknowledged() {
+    // With the second, each write goes out as an intent when the next one comes.
+    for config in [DbConfig::default(), DbConfig { max_buffer_bytes: 1, ..DbConfig::default() }] {
+        let (is_large, cluster) = (config.max_buffer_bytes == 1, Cluster::new(1, config));
+        cluster.run(async {
+            lead_apart(&cluster).await;
+            let (gateway, far) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
+            let [db, worker] = [gateway, far].map(|node| cluster.db(node).expect("it runs"));
+            for skips in [true, false] {
+                about_to_commit(&db).await.commit().await.expect("nobody is in its way");
+                // The end of its session is not sent yet.
+                cluster.network.set_link(id(gateway), id(far), delayed(100));
+                let found = within_a_second(&cluster, is_free(&worker, skips)).await;
+                assert!(found, "large: {is_large}, skips: {skips}");
+                cluster.network.heal();
+                cluster.sleep_ms(500).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn who_skips_locks_gets_that_of_a_commit_whose_gateway_has_died_behind_the_answer() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, far) = (cluster.server_of(b"a", 0).await, cluster.server_of(b"t", 0).await);
+        let db = cluster.db(gateway).expect("it runs");
+        about_to_commit(&db).await.commit().await.expect("nobody is in its way");
+        drop(db);
+        cluster.crash(gateway);
+        let died = cluster.now_ms();
+        assert!(is_free(&cluster.db(far).expect("it runs"), true).await);
+        assert!(cluster.now_ms() - died < 1_500, "after {} ms", cluster.now_ms() - died);
+    });
+}
+
+/// It keeps its locks, to start over.
+#[test]
+fn who_waits_for_no_lock_does_not_outlast_a_commit_that_fails() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, slow, far) = (
+            cluster.server_of(b"a", 0).await,
+            cluster.server_of(b"m", 0).await,
+            cluster.server_of(b"t", 0).await,
+        );
+        let [db, worker] = [gateway, far].map(|node| cluster.db(node).expect("it runs"));
+        let mut txn = about_to_commit(&db).await;
+        txn.get(b"n").await.expect("readable");
+        put_blindly(Arc::clone(&db), &["n"]).await.expect("nobody is in its way");
+        // So it cannot come before that.
+        db.begin(TxnOptions::default()).get(b"t").await.expect("readable");
+        let held = hold(&db, Progress::Prepared);
+        let tries = async {
+            held.has_come.notified().await;
+            cluster.network.set_link(id(slow), id(gateway), delayed(100));
+            held.goes_on.notify_one();
+            cluster.sleep_ms(20).await;
+            is_free(&worker, false).await
+        };
+        let both = async { futures_util::join!(txn.try_commit(), tries) };
+        let (outcome, found) = within_a_second(&cluster, both).await;
+        assert!(is_retried(&outcome) && !found, "{outcome:?}, {found}");
     });
 }
