@@ -248,7 +248,8 @@ pub(super) async fn end(
     match resolved {
         Ok(()) => {
             leaseholder.holders.leave(holder);
-            leaseholder.locks.release_all(holder.who.owner, std::iter::empty());
+            // Its session may have other locks yet, and stays settled until these go.
+            leaseholder.locks.release_adopted(holder.who.owner);
         }
         Err(error) => {
             // The store takes no more commands; the next start of the node resolves what is left.

@@ -160,6 +160,11 @@ impl IntentHolder {
         }
     }
 
+    /// Whether it is about to commit at or below `ts`.
+    pub fn is_committing_by(&self, ts: Timestamp) -> bool {
+        matches!(*self.status.lock(), Status::Committing(commit_ts) if commit_ts <= ts)
+    }
+
     /// Whether it has committed, and is not resolved yet.
     pub fn is_committed(&self) -> bool {
         self.committed().is_some()

@@ -7,6 +7,9 @@
 //! seen under the lock, and the commit validates it (R12). So of two workers that were given the same job, because a lock in
 //! memory was lost with its leaseholder, one commits. A row that has changed since the search read it is left out, too:
 //! it was locked then or soon after. How they are searched for tells [`super::search`].
+//!
+//! **Who waits for no lock** (that, and NOWAIT) does wait for a holder that has settled its commit over crews: its client may have the answer, behind which
+//! its locks here go. That is part of no circle, as such a holder asks for no lock; and ends, too, where its commit fails and it goes on.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +101,10 @@ impl Leaseholder {
     ) -> Result<Option<TakenLock>, TxnError> {
         let attempt = match patience.waits() {
             true => self.locks.lock(who, key, hash, strength),
-            false => self.locks.try_lock(who, key, hash, strength).ok_or(TxnError::LockTimeout)?,
+            false => self
+                .try_lock(who, key, hash, strength, patience.cancel)
+                .await?
+                .ok_or(TxnError::LockTimeout)?,
         };
         let before = match &attempt {
             Attempt::AlreadyHeld => return Ok(None),
@@ -114,6 +120,26 @@ impl Leaseholder {
         self.settle_lock(who, own, &taken, strength, patience).await?;
         self.check_tenure()?;
         Ok(Some(taken))
+    }
+
+    /// Asks the lock table for a lock; `None`: somebody has it whose commit cannot have been acknowledged.
+    async fn try_lock(
+        &self,
+        who: Requester,
+        key: &Bytes,
+        hash: KeyHash,
+        strength: LockStrength,
+        cancel: &CancelToken,
+    ) -> Result<Option<Attempt>, TxnError> {
+        loop {
+            let has_ended = match self.locks.try_lock(who, key, hash, strength) {
+                Ok(attempt) => return Ok(Some(attempt)),
+                Err(None) => return Ok(None),
+                Err(Some(has_ended)) => has_ended,
+            };
+            // Nothing is ever sent.
+            let _ = Box::pin(self.unless_over(cancel, has_ended)).await?;
+        }
     }
 
     async fn settle_lock(
@@ -157,7 +183,7 @@ impl Leaseholder {
 
     /// Locks those of some keys that nobody else has locked, or has changed since they were read, in their order, until there
     /// are enough. Returns their positions, with the timestamps of the versions that were seen. Waits for no lock, only for
-    /// writes that may be known to whoever looks.
+    /// commits that may be known to whoever looks.
     pub async fn lock_some(
         &self,
         who: Requester,
@@ -182,7 +208,7 @@ impl Leaseholder {
                 }
                 continue;
             }
-            let Some(attempt) = self.locks.try_lock(who, key, hash, strength) else { continue };
+            let Some(attempt) = self.try_lock(who, key, hash, strength, cancel).await? else { continue };
             let (table, owner) = (Arc::clone(&self.locks), who.owner);
             let taken = match attempt {
                 Attempt::Granted { before } => {
@@ -200,6 +226,10 @@ impl Leaseholder {
                 }
                 match self.intent_of_other(key, own.map(|own| own.holder))? {
                     None => break true,
+                    // Another crew may have decided, and its client know.
+                    Some(holder) if holder.is_committing_by(read_ts) => {
+                        self.wait_for(Obstacle::Commit(holder, Until::Decided), read_ts, cancel).await?;
+                    }
                     // It has locked nothing any more, and is only tidied up after.
                     Some(holder) if holder.is_committed() => self.have_resolved(holder, key, cancel).await?,
                     Some(_) => break false,

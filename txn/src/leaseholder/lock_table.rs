@@ -120,6 +120,8 @@ struct Inner {
     adopted: BTreeMap<Owner, Vec<HashedKey>>,
     /// Transactions that wait for no lock any more, whatever their sessions do ([`LockTable::set_settled`]).
     settled: BTreeSet<Owner>,
+    /// Those of them that somebody outlasts who waits for no other lock, with what wakes him when it is dropped.
+    outlasted: Vec<(Requester, oneshot::Sender<()>)>,
     /// Keys that somebody has locked against all others, or waits to, and where their number is shown.
     closed: (BTreeSet<Bytes>, Arc<AtomicUsize>),
     /// The first key that stands for an object.
@@ -208,15 +210,18 @@ impl LockTable {
         inner.enqueue(self, who, key, hash, strength, false)
     }
 
-    /// Asks for a lock without waiting; `None`: somebody has to be waited for.
+    /// Asks for a lock without a place in its queue; fails if somebody has to be waited for. Where all of these have settled their
+    /// commits ([`LockTable::set_settled`]), with what is closed when it is worth it to ask again.
     pub fn try_lock(
         &self,
         who: Requester,
         key: &Bytes,
         hash: KeyHash,
         strength: LockStrength,
-    ) -> Option<Attempt> {
-        self.inner.lock().try_lock(who, key, hash, strength)
+    ) -> Result<Attempt, Option<oneshot::Receiver<()>>> {
+        let mut inner = self.inner.lock();
+        let attempt = inner.try_lock(who, key, hash, strength);
+        attempt.ok_or_else(|| inner.outlast_settled(who.owner, key, hash, strength))
     }
 
     /// Whether somebody has locked an object against all others, or is about to: who would read without a lock has to ask
@@ -281,9 +286,12 @@ impl LockTable {
         between.any(|entry| entry.holders.iter().any(|hold| hold.who.owner != owner))
     }
 
-    /// Whether a transaction of another node waits for a row that one of `node` holds.
+    /// Whether a transaction of another node waits for a row that one of `node` holds, or anybody for the end of its commit.
     pub fn is_awaited(&self, node: NodeId) -> bool {
         let inner = self.inner.lock();
+        if inner.outlasted.iter().any(|(holder, waiter)| holder.node == node && !waiter.is_closed()) {
+            return true;
+        }
         let keys: BTreeSet<&Bytes> = inner.waiting.keys.values().map(|(key, _)| key).collect();
         keys.into_iter().filter_map(|key| inner.find(key, KeyHash::of(key))).any(|entry| {
             !entry.is_object
@@ -308,7 +316,7 @@ impl LockTable {
         for (key, hash) in keys {
             inner.keep(owner, key, hash, Strengths::NONE);
         }
-        inner.settled.remove(&owner);
+        inner.unsettle(owner);
         inner.release_adopted(owner);
     }
 
@@ -320,11 +328,11 @@ impl LockTable {
     /// Says whether a transaction of another node has settled its commit over crews. Its locks go behind the answer, when its session may
     /// wait with the next one already, even for these: so until then they are no session's, and part of no circle.
     pub fn set_settled(&self, owner: Owner, is_settled: bool) {
-        let settled = &mut self.inner.lock().settled;
+        let mut inner = self.inner.lock();
         if is_settled {
-            settled.insert(owner);
+            inner.settled.insert(owner);
         } else {
-            settled.remove(&owner);
+            inner.unsettle(owner);
         }
     }
 
@@ -495,6 +503,36 @@ impl Entry {
 }
 
 impl Inner {
+    /// A transaction has ended, or goes on behind a commit that has failed.
+    fn unsettle(&mut self, owner: Owner) {
+        if self.settled.remove(&owner) {
+            self.outlasted.retain(|(holder, _)| holder.owner != owner);
+        }
+    }
+
+    /// What is closed when that is so of a holder that keeps `owner` out; `None`: not all of these have settled.
+    fn outlast_settled(
+        &mut self,
+        owner: Owner,
+        key: &[u8],
+        hash: KeyHash,
+        strength: LockStrength,
+    ) -> Option<oneshot::Receiver<()>> {
+        let mut last = None;
+        for hold in &self.find(key, hash)?.holders {
+            if hold.who.owner != owner && hold.strengths.exclude(strength) {
+                if !self.settled.contains(&hold.who.owner) {
+                    return None;
+                }
+                last = Some(hold.who);
+            }
+        }
+        let holder = last?;
+        let (waiter, has_ended) = oneshot::channel();
+        self.outlasted.push((holder, waiter));
+        Some(has_ended)
+    }
+
     fn release_adopted(&mut self, owner: Owner) {
         if !self.adopted.is_empty() {
             for (key, hash) in self.adopted.remove(&owner).unwrap_or_default() {
