@@ -952,3 +952,31 @@ fn who_waits_for_no_lock_does_not_outlast_a_commit_that_fails() {
         assert!(is_retried(&outcome) && !found, "{outcome:?}, {found}");
     });
 }
+
+/// The anchor's answer is lost with its lease, so that the gateway gives up everywhere before it learns that it has committed.
+#[test]
+fn a_commit_that_is_known_by_a_verdict_leaves_no_lock_behind_its_answer() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        cluster.sleep_ms(500).await;
+        let (gateway, anchor, far) = (
+            cluster.server_of(b"a", 0).await,
+            cluster.server_of(b"m", 0).await,
+            cluster.server_of(b"t", 0).await,
+        );
+        let [db, worker] = [gateway, far].map(|node| cluster.db(node).expect("it runs"));
+        let mut txn = about_to_commit(&db).await;
+        cluster.network.set_link(id(anchor), id(gateway), Link { cut: true, ..Link::default() });
+        let moves = async {
+            cluster.sleep_ms(50).await;
+            while cluster.server_of(b"m", 1_000).await != far {
+                cluster.cede_key(b"m", far).await;
+                cluster.sleep_ms(5).await;
+            }
+        };
+        futures_util::join!(txn.commit(), moves).0.expect("all its intents are there");
+        cluster.network.set_link(id(gateway), id(far), delayed(100));
+        assert!(is_free(&worker, true).await);
+    });
+}
