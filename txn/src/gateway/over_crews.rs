@@ -303,7 +303,15 @@ impl Crossing {
         let found = asking.db.find_commit(&self.identity, None, reason, &never);
         match with_grace(asking.db.store(), &asking.options.cancel, found).await.ok_or_else(given_up)? {
             Err(TxnError::Retry { .. }) => Ok(None),
-            outcome => outcome.map(Some),
+            Err(error) => Err(error),
+            Ok(commit_ts) => {
+                // No leaseholder takes it for settled any more: so its locks go before the answer, as far as they can.
+                join_all(
+                    sides.iter_mut().map(|side| side.participant.end(asking, side.locks, Timestamp::ZERO)),
+                )
+                .await;
+                Ok(Some(commit_ts))
+            }
         }
     }
 
