@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::Context;
 use super::set::outcome;
 use crate::client::{Client, Failure, Op, Table};
-use crate::history::{Histories, Job, Outcome, RealTime, Recorder};
+use crate::history::{Histories, Job, Outcome, Recorder};
 
 /// The states of a job, which are its values.
 const WAITS: i64 = 0;
@@ -80,9 +80,7 @@ async fn take<C: Client>(client: &mut C, context: &Context) -> Result<Option<i64
     // One that was never given to anybody is not locked, unless a search is just giving it away.
     let (waiting, before) = recorder.invoke(|h| {
         let waits = |job: &Job| job.added == Outcome::Committed && !job.is_taken;
-        // With an index a job is added over crews, and its lock at another node goes only after the answer.
-        let is_free = !context.by_index || h.real_time == RealTime::Everywhere;
-        let waiting = h.jobs.iter().find(|(_, job)| is_free && waits(job)).map(|(number, _)| *number);
+        let waiting = h.jobs.iter().find(|(_, job)| waits(job)).map(|(number, _)| *number);
         let before = h.searches;
         h.searches.begun += 1;
         (waiting, before)
