@@ -314,6 +314,35 @@ fn a_deferrable_reader_does_not_fail_at_a_further_crew() {
     });
 }
 
+#[test]
+fn a_transaction_that_is_declared_read_only_does_not_fail_at_a_further_crew() {
+    let cluster = Cluster::new(9, config());
+    cluster.run(async {
+        let [first, leads, other] = lead_apart(&cluster).await;
+        let (mut rival, mut reader) = (connect(&cluster, first).await, connect(&cluster, other).await);
+        rival.sql("CREATE TABLE u (id int PRIMARY KEY, v int); INSERT INTO u VALUES (1, 0)").await;
+        let (read, write) =
+            ("SELECT v FROM t WHERE id = 1", "UPDATE u SET v = v + 1; UPDATE t SET v = v + 1");
+        for begin in [
+            "BEGIN READ ONLY",
+            "BEGIN; SET TRANSACTION READ ONLY",
+            "BEGIN READ ONLY; DO 'BEGIN PERFORM v FROM u; END'",
+        ] {
+            reader.sql(begin).await;
+            let before = reader.sql("SELECT v FROM u WHERE id = 1").await;
+            rival.sql(write).await;
+            assert_eq!(reader.sql(read).await, before, "{begin}");
+            reader.sql("COMMIT").await;
+        }
+
+        // One row by itself meets no further crew, and costs no more for it.
+        reader.sql("SET default_transaction_read_only = on").await;
+        let mut expected = [0; NODES];
+        expected[leads] = 1;
+        assert_eq!(cluster.requests(other, async || drop(reader.sql(read).await)).await, expected);
+    });
+}
+
 /// A later statement has locked it, at a snapshot of its own.
 #[test]
 fn a_cursor_takes_no_job_that_was_done_since_it_was_declared() {
