@@ -596,6 +596,7 @@ impl Session {
         if self.node.is_publishing() || self.node.catalog_version() != version {
             return false;
         }
+        txn.will_read(executable);
         txn.txn.expect(watch);
         (txn.unlocked, txn.is_watched) = (Some((version, None)), true);
         true
@@ -639,6 +640,7 @@ impl Session {
             Box::pin(self.keep_temporary()).await?;
         }
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
+        txn.will_read(executable);
         txn.txn.lock_now(false).await?;
         txn.txn.approach(|| executable.last_key())?;
         for (relation, strength) in executable.locks(txn.shared) {
@@ -720,6 +722,14 @@ impl Session {
 }
 
 impl Transaction {
+    /// A plan is about to run. Who is READ ONLY is not to fail where his snapshot would move, at a further crew; but one row by itself
+    /// can always be read again.
+    fn will_read(&mut self, executable: &Executable) {
+        if self.options.read_only && (self.shared || executable.direct.is_none()) {
+            self.txn.fix_first_snapshot();
+        }
+    }
+
     /// Whether a relation is locked as strongly as `strength` wants.
     fn has_locked(&self, relation: Oid, strength: LockStrength) -> bool {
         self.locked.iter().any(|(id, held)| *id == relation && Strengths::of(*held).cover(strength))

@@ -238,6 +238,11 @@ impl Txn {
         Ok(())
     }
 
+    /// [`Txn::fix_snapshot`] where none is drawn yet, which cannot fail. One that is stays as it is.
+    pub fn fix_first_snapshot(&mut self) {
+        self.is_fixed |= self.wants_snapshot;
+    }
+
     /// A timestamp above the clock of the present leaseholder, or of all.
     pub(crate) async fn draw_over_crews(&self, of_all: bool) -> Result<Timestamp, TxnError> {
         if of_all {
