@@ -123,6 +123,7 @@ impl Keeper {
             voters: of(&[ReplicaRole::Voter, ReplicaRole::VoterIncoming]),
             learners: of(&[ReplicaRole::Learner]),
             leader: self.store.leaseholder_hint(captain),
+            weight: 0,
         })
     }
 

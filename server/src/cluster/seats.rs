@@ -25,6 +25,9 @@ use cairn_raft::{RangeId, ReplicaProgress};
 
 use super::placement::{Nodes, Steps, VOTERS, is_calm};
 
+/// What a vote counts for beside the weight of its crew.
+pub const VOTE: u64 = 100;
+
 /// Where a crew has its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seats {
@@ -36,6 +39,8 @@ pub struct Seats {
     pub learners: Vec<NodeId>,
     /// Who has the lease, as far as is known.
     pub leader: Option<NodeId>,
+    /// How busy and how large it is: next to nothing, if it is idle and small.
+    pub weight: u64,
 }
 
 /// A vote that is to be another node's.
@@ -204,7 +209,7 @@ mod tests {
     /// As they are born of a crew that is on the first so many nodes.
     fn born(crews: u64, nodes: NodeId) -> Vec<Seats> {
         let (voters, learners) = (vec![1, 2, 3], Vec::from_iter(4..=nodes));
-        let crew = Seats { captain: 0, voters, learners, leader: None };
+        let crew = Seats { captain: 0, voters, learners, leader: None, weight: 0 };
         (0..crews).map(|captain| Seats { captain, ..crew.clone() }).collect()
     }
 
@@ -301,6 +306,103 @@ mod tests {
         assert!(moved <= crews.len(), "{moved} votes have moved");
         assert_eq!([1, 2, 3, 4].map(|node| votes(&crews, node)), [6; 4]);
         assert!(crews.iter().all(|crew| crew.voters.contains(&(1 + crew.captain % 3))), "{crews:?}");
+    }
+
+    #[test]
+    fn votes_of_heavy_crews_are_shared_also_where_all_nodes_have_as_many() {
+        let (members, absences) = (members(5, 1), absences(5, &[]));
+        let nodes = Nodes { members: &members, absences: &absences };
+        let mut crews = born(7, 3);
+        crews[..3].iter_mut().for_each(|crew| crew.weight = 2_000);
+        for (crew, node) in crews[3..].iter_mut().zip([1, 2, 3, 1]) {
+            crew.voters = vec![node, 4, 5];
+        }
+        let moved = settle(&nodes, &mut crews, &[], &SimRng::stream(0, "seats"));
+        assert_eq!([1, 2, 3, 4, 5].map(|node| votes(&crews[..3], node)), [2, 2, 2, 2, 1]);
+        assert_eq!(moved, 3, "nothing else is copied");
+    }
+
+    #[test]
+    fn idle_crews_do_not_flee_from_a_busy_one() {
+        let (members, absences) = (members(5, 1), absences(5, &[]));
+        let nodes = Nodes { members: &members, absences: &absences };
+        let (mut crews, rng) = (born(10, 3), SimRng::stream(0, "seats"));
+        settle(&nodes, &mut crews, &[], &rng);
+        crews[0].weight = 5_000;
+        assert_eq!(settle(&nodes, &mut crews, &[], &rng), 0);
+    }
+
+    /// Some crews of all weights, on the first three nodes.
+    fn weighed(rng: &SimRng) -> Vec<Seats> {
+        let mut crews = born(rng.between(2, 10), 3);
+        crews.iter_mut().for_each(|crew| crew.weight = *rng.choose(&[0, 0, 30, 500, 1_000, 4_000]));
+        crews
+    }
+
+    /// The sum of the squares of what nodes carry.
+    fn unevenness(crews: &[Seats]) -> u64 {
+        let carried = |node: NodeId| -> u64 {
+            crews.iter().filter(|crew| crew.voters.contains(&node)).map(|crew| VOTE + crew.weight).sum()
+        };
+        (1..=9).map(|node| carried(node).pow(2)).sum()
+    }
+
+    #[test]
+    fn crews_of_any_weights_come_to_rest_far_apart() {
+        for seed in 0..40 {
+            let rng = SimRng::stream(seed, "weights");
+            let (count, zones) = (rng.between(5, 9), *rng.choose(&[1, 3]));
+            let (members, absences) = (members(count, zones), absences(count, &[]));
+            let nodes = Nodes { members: &members, absences: &absences };
+            let mut crews = weighed(&rng);
+            let moved = settle(&nodes, &mut crews, &[], &rng);
+            assert!(moved <= VOTERS * crews.len(), "seed {seed}: {moved} votes have moved");
+            for crew in &crews {
+                let is_in_all = (0..zones).all(|zone| crew.voters.iter().any(|node| node % zones == zone));
+                assert!(is_in_all && crew.learners.is_empty(), "seed {seed}: {crew:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn it_comes_to_rest_where_each_leaseholder_measures_otherwise_and_hears_late_of_the_others() {
+        for seed in 0..24 {
+            let rng = SimRng::stream(seed, "noise");
+            let (count, zones) = (rng.between(5, 9), *rng.choose(&[1, 3]));
+            let (members, absences) = (members(count, zones), absences(count, &[]));
+            let nodes = Nodes { members: &members, absences: &absences };
+            let (mut crews, lag) = (weighed(&rng), seed % 4);
+            let (mut past, mut copies) = (Vec::new(), 0);
+            for round in 0..30_usize {
+                past.push(crews.clone());
+                for at in 0..crews.len() {
+                    if rng.one_in(3) {
+                        continue;
+                    }
+                    let mut known = match lag {
+                        0 => crews.clone(),
+                        _ => past[round.saturating_sub(rng.below(lag) as usize)].clone(),
+                    };
+                    known[at] = crews[at].clone();
+                    known.iter_mut().for_each(|crew| crew.weight = crew.weight * rng.between(96, 104) / 100);
+                    let before = (nodes.closeness(&crews[at].voters), unevenness(&crews));
+                    let learners = std::mem::take(&mut crews[at].learners);
+                    let Some(exchange) = nodes.exchanges(&known).remove(&crews[at].captain) else { continue };
+                    if !learners.contains(&exchange.comes) {
+                        crews[at].learners.push(exchange.comes);
+                        copies += 1;
+                        continue;
+                    }
+                    crews[at].voters = exchange.of(&crews[at].voters);
+                    // Who has not heard of another's exchange may go too far.
+                    let uneven = if lag == 0 { unevenness(&crews) + VOTE * VOTE / 2 } else { 0 };
+                    let after = (nodes.closeness(&crews[at].voters), uneven);
+                    assert!(after <= before, "seed {seed}: {exchange:?} has led to {crews:?}");
+                }
+            }
+            assert!(past[25..].iter().all(|earlier| *earlier == crews), "seed {seed}: {crews:?} do not rest");
+            assert!(copies <= VOTERS * crews.len(), "seed {seed}: {copies} copies were begun");
+        }
     }
 
     #[test]
