@@ -166,6 +166,23 @@ pub struct NodeStatus {
     /// How many leases there are in the cluster at least, as far as it knows.
     #[prost(uint64, tag = "15")]
     pub crews: u64,
+    /// How heavy the crews are that it leads.
+    #[prost(message, repeated, tag = "16")]
+    pub weights: Vec<Weight>,
+}
+
+/// How heavy a crew is ([`super::weights`]).
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct Weight {
+    /// The range whose lease stands for it.
+    #[prost(uint64, tag = "1")]
+    pub captain: u64,
+    /// Entries a second, over many minutes.
+    #[prost(double, tag = "2")]
+    pub load: f64,
+    /// What it has in its leaseholder's files.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
 }
 
 /// How a replica is, as its leader knows.

@@ -22,6 +22,7 @@ pub mod replication;
 mod scenes;
 pub mod seats;
 pub mod status;
+pub mod weights;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,7 +40,7 @@ use tonic::Status;
 use crate::connection::registry::Registry;
 use crate::node::NodeConfig;
 use crate::transport::{Links, Me, TcpTransport};
-use message::Peer;
+use message::{Peer, Weight};
 use node_file::NodeFile;
 
 /// The range that is there from the beginning, with the catalog: every node has a replica of it.
@@ -70,6 +71,8 @@ pub struct Place {
     pub keeps_leases: bool,
     /// How much there is to do under its leases, by captain: entries a second.
     pub loads: Mutex<BTreeMap<RangeId, u64>>,
+    /// How heavy crews are, as far as it knows.
+    pub weights: Mutex<Vec<Weight>>,
     /// Something has happened that the next round of [`replication`] should not wait for.
     pub changed: Notify,
     stage: watch::Sender<Stage>,
@@ -142,6 +145,7 @@ impl Place {
             replace_after: config.replace_after,
             keeps_leases: config.keep_leases,
             loads: Mutex::default(),
+            weights: Mutex::default(),
             changed: Notify::new(),
             stage: watch::Sender::new(if config.join.is_empty() { Stage::Founding } else { Stage::Waiting }),
             init,

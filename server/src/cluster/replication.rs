@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::engine::Cf;
 use cairn_kv::seam::NodeId;
 use cairn_raft::command::{RangeDescriptor, ReplicaRole};
 use cairn_raft::{ProposeError, RangeId, ReplicaProgress, Store};
@@ -21,6 +22,7 @@ use super::balance::{Crew, Loads, Move, next_move};
 use super::message::{NodeStatus, Peer};
 use super::placement::{Absences, Nodes, Steps, VOTERS};
 use super::seats::Seats;
+use super::weights::{Reading, Weights};
 use super::{Place, RANGE, registry};
 use crate::connection::registry::Phase;
 
@@ -30,7 +32,7 @@ const ROUND: Duration = Duration::from_secs(1);
 /// Rounds after which the others do.
 const FOLLOWERS_ROUNDS: u32 = 10;
 
-/// Rounds without anything new after which a lease may go where there is less to do.
+/// Rounds without anything new after which the other nodes are asked how they are, and a lease may go where there is less to do.
 const SPREADING_ROUNDS: u32 = 3;
 
 /// For so long a lease stays where it has gone, and a node that has given one away keeps the others: until then what there is to do
@@ -58,6 +60,12 @@ pub fn is_bare(store: &Store) -> bool {
     store.ranges().iter().next().is_none()
 }
 
+/// About how much a store has in its files of a captain's crew.
+fn bytes_of(store: &Store, captain: RangeId) -> u64 {
+    let spans = store.ranges().of_crew(captain);
+    spans.iter().filter_map(|(start, end)| store.engine().approximate_size(Cf::Data, start, end).ok()).sum()
+}
+
 /// Has a store's ranges where they belong.
 pub struct Keeper {
     db: Arc<Db>,
@@ -65,6 +73,7 @@ pub struct Keeper {
     settling: Duration,
     absences: Absences,
     loads: Loads,
+    weights: Weights,
     /// Monotonic time at which a lease was last given away for balance.
     gave_nanos: Option<u64>,
 }
@@ -79,6 +88,7 @@ impl Keeper {
             settling,
             absences: Absences::new(replace_after),
             loads: Loads::default(),
+            weights: Weights::default(),
             gave_nanos: None,
         }
     }
@@ -123,7 +133,7 @@ impl Keeper {
             voters: of(&[ReplicaRole::Voter, ReplicaRole::VoterIncoming]),
             learners: of(&[ReplicaRole::Learner]),
             leader: self.store.leaseholder_hint(captain),
-            weight: 0,
+            weight: self.weights.of(captain),
         })
     }
 
@@ -170,17 +180,28 @@ impl Keeper {
     /// cluster nobody asks.
     pub async fn measure(&mut self) -> BTreeMap<RangeId, u64> {
         let (store, mine) = (&self.store, self.store.identity().store);
-        let mut logs = Vec::new();
+        let mut readings = BTreeMap::new();
         if store.known().captains().len() > 1 {
             for captain in led(store) {
+                let Some(lease) = store.lease(captain).map(|lease| lease.sequence) else { continue };
                 let progress = store.progress_of_crew(captain).await.unwrap_or_default();
-                logs.extend(
-                    progress.iter().find(|replica| replica.store == mine).map(|own| (captain, own.matched)),
-                );
+                let is_same = store.lease(captain).is_some_and(|now| now.sequence == lease);
+                if let Some(own) = progress.iter().find(|replica| is_same && replica.store == mine) {
+                    let bytes = bytes_of(store, captain);
+                    readings.insert(captain, Reading { lease, entries: own.matched, bytes });
+                }
             }
         }
-        self.loads.measure(store.env().clock.monotonic_nanos(), logs);
+        let nanos = store.env().clock.monotonic_nanos();
+        self.loads.measure(nanos, readings.iter().map(|(captain, reading)| (*captain, reading.entries)));
+        self.weights.measure(nanos, readings);
         self.loads.rates()
+    }
+
+    /// Takes up how heavy the crews are that `others` lead.
+    fn hear(&mut self, others: &[NodeStatus]) {
+        let told = others.iter().flat_map(|other| other.weights.iter().copied());
+        self.weights.hear(told, self.store.known().captains(), &led(&self.store));
     }
 
     /// Gives a lease to one of the `others` that has less to do; whether there was one to give.
@@ -436,18 +457,22 @@ pub async fn run(place: Arc<Place>) {
                 transport.forget(peer.node);
             }
         }
+        let is_due =
+            opened.store.known().captains().len() > 1 && rounds % SPREADING_ROUNDS == SPREADING_ROUNDS - 1;
+        let spreads = is_due && has_lease && place.clients.phase() == Phase::Serving && !place.keeps_leases;
+        // Also without a lease: it may be the next one to have any.
+        let weighs = is_due && Nodes { members: &members, absences: &keeper.absences }.are_many();
+        let told = if spreads || weighs { others(&place).await } else { Vec::new() };
+        keeper.hear(&told);
+        *place.weights.lock() = keeper.weights.all();
         if has_lease {
             if place.clients.phase() != Phase::Serving && place.clients.count() == 0 {
                 // Nobody could take it before, or this node was elected since.
                 hand_over(&place).await;
             }
             let loads = keeper.measure().await;
-            let is_calm = place.clients.phase() == Phase::Serving
-                && !place.keeps_leases
-                && opened.store.known().captains().len() > 1
-                && rounds % SPREADING_ROUNDS == SPREADING_ROUNDS - 1;
             *place.loads.lock() = loads;
-            if is_calm && let Err(error) = keeper.spread(&members, &others(&place).await).await {
+            if spreads && let Err(error) = keeper.spread(&members, &told).await {
                 tracing::debug!(%error, "no lease is given away for now");
             }
             match keeper.mend(&members).await {

@@ -8,11 +8,21 @@
 //!
 //! 1. a voter has been away for too long, or is to leave;
 //! 2. it makes the voters strictly farther apart, by their localities;
-//! 3. it leaves them as far apart, and who goes has two votes more than who comes, at least. Nobody loses a lease for that.
+//! 3. it leaves them as far apart, and who goes carries more even without this vote than who comes, beyond doubt. Nobody loses a lease for that.
 //!
-//! None undoes what an earlier reason has brought about, and with each of the third kind the sum of the squares of the nodes' votes
-//! falls: so it comes to rest, in whatever order they are made. Every leaseholder finds the same exchanges for all crews, and makes those of
-//! its own: so not all turn to the same empty node.
+//! A node *carries* for each vote [`VOTE`] and the weight of its crew ([`super::weights`]). Of idle and small crews that is their number: who goes has
+//! two more. And these move for nothing else, as their going would ease nobody.
+//!
+//! **It comes to rest.** No exchange undoes what an earlier reason has brought about. With one of the third kind the sum of the squares of what nodes
+//! carry falls by twice the vote's worth times the difference, so by half the square of [`VOTE`] at least.
+//!
+//! - *Weights are noisy*, and each leaseholder has heard others. So the difference has to be there with a twentieth off those of who goes, and a twentieth on top of those
+//!   of who comes. While none is wrong by more than a twenty-fifth, the sum falls by the true ones. A copy is begun only with three times that doubt:
+//!   so noise does not have it given up and begun again.
+//! - *Exchanges take long, and end in any order.* Every leaseholder finds those of all crews, and makes those of its own: so not all turn to the same empty node.
+//!   Each counts on the worst of those before it: that who goes has lost all and gained nothing, and who comes the reverse. So the sum falls whichever of them are made.
+//!
+//! Two leaseholders that change votes within the moment that it takes to hear of one another can go too far together. A later exchange mends that.
 //!
 //! A crew that is to become a part of another one goes to that one's nodes first, by the same exchanges.
 
@@ -59,17 +69,48 @@ impl Exchange {
     }
 }
 
-/// How many votes each node has.
-#[derive(Clone, Default)]
-struct Votes(BTreeMap<NodeId, usize>);
+/// What a node carries.
+#[derive(Clone, Copy, Default)]
+struct Burden {
+    votes: u64,
+    /// Of their crews together.
+    weight: u64,
+}
 
-impl Votes {
-    fn of(&self, node: NodeId) -> usize {
-        self.0.get(&node).copied().unwrap_or(0)
+impl Burden {
+    fn sum(self) -> u64 {
+        self.votes * VOTE + self.weight
     }
 
-    fn are_evened_by(&self, exchange: Exchange) -> bool {
-        self.of(exchange.goes) > self.of(exchange.comes) + 1
+    /// Whether one of these votes, whose crew has this `weight`, is better where the `other` ones are.
+    fn is_evened_with(self, other: Burden, weight: u64, has_to_copy: bool) -> bool {
+        // In twentieths.
+        let doubt = if has_to_copy { 3 } else { 1 };
+        let stays = (self.votes - 1) * VOTE * 20 + (self.weight - weight) * (20 - doubt);
+        let theirs = other.votes * VOTE * 20 + other.weight * (20 + doubt);
+        // What is far lighter than the others is copied for the number alone.
+        let is_worth = self.votes > other.votes + 1 || 2 * weight * self.votes > self.weight;
+        stays >= theirs + 5 * doubt * VOTE && (is_worth || !has_to_copy)
+    }
+}
+
+/// What each node carries.
+#[derive(Clone, Default)]
+struct Burdens(BTreeMap<NodeId, Burden>);
+
+impl Burdens {
+    fn of(&self, node: NodeId) -> Burden {
+        self.0.get(&node).copied().unwrap_or_default()
+    }
+
+    fn add(&mut self, node: NodeId, crew: &Seats) {
+        let Burden { votes, weight } = self.of(node);
+        self.0.insert(node, Burden { votes: votes + 1, weight: weight + crew.weight });
+    }
+
+    fn take(&mut self, node: NodeId, crew: &Seats) {
+        let Burden { votes, weight } = self.of(node);
+        self.0.insert(node, Burden { votes: votes - 1, weight: weight - crew.weight });
     }
 }
 
@@ -81,26 +122,26 @@ impl Nodes<'_> {
 
     /// The next exchange of each crew that should make one, by captain.
     pub fn exchanges(&self, crews: &[Seats]) -> BTreeMap<RangeId, Exchange> {
-        let mut now = Votes::default();
-        for node in crews.iter().flat_map(|crew| &crew.voters) {
-            *now.0.entry(*node).or_default() += 1;
+        let mut least = Burdens::default();
+        for crew in crews {
+            crew.voters.iter().for_each(|node| least.add(*node, crew));
         }
         // Those first that have begun to copy.
         let mut crews: Vec<&Seats> = crews.iter().collect();
         crews.sort_by_key(|crew| (crew.learners.is_empty(), crew.captain));
-        let (mut planned, mut exchanges) = (now.clone(), BTreeMap::new());
+        let (mut most, mut exchanges) = (least.clone(), BTreeMap::new());
         for crew in crews {
-            if let Some(exchange) = self.exchange(crew, &now, &planned) {
-                planned.0.entry(exchange.goes).and_modify(|votes| *votes -= 1);
-                *planned.0.entry(exchange.comes).or_default() += 1;
+            if let Some(exchange) = self.exchange(crew, &least, &most) {
+                least.take(exchange.goes, crew);
+                most.add(exchange.comes, crew);
                 exchanges.insert(crew.captain, exchange);
             }
         }
         exchanges
     }
 
-    /// That of one crew. Votes are `planned` to be otherwise than `now` by exchanges of others, which may take long.
-    fn exchange(&self, crew: &Seats, now: &Votes, planned: &Votes) -> Option<Exchange> {
+    /// That of one crew. Whichever exchanges others make, nodes carry so much at `least` and at `most`.
+    fn exchange(&self, crew: &Seats, least: &Burdens, most: &Burdens) -> Option<Exchange> {
         let voters = &crew.voters;
         // Who still answers keeps its vote for longer.
         let unwanted = voters.iter().filter(|node| self.is_unwanted(**node));
@@ -116,14 +157,14 @@ impl Nodes<'_> {
         let ranked = all.filter_map(|exchange| {
             let Exchange { goes, comes } = exchange;
             let (closeness, leads) = (self.closeness(&exchange.of(voters)), crew.leader == Some(goes));
-            let evens = !leads && now.are_evened_by(exchange) && planned.are_evened_by(exchange);
+            let has_to_copy = !crew.learners.contains(&comes);
+            let evens = !leads && least.of(goes).is_evened_with(most.of(comes), crew.weight, has_to_copy);
             let is_due = match unwanted {
                 Some(unwanted) => goes == unwanted,
                 None => closeness < present || closeness == present && evens,
             };
-            let has_to_copy = !crew.learners.contains(&comes);
-            let votes = (planned.of(comes), Reverse(planned.of(goes)));
-            is_due.then_some((closeness, has_to_copy, leads, votes, exchange))
+            let carried = (most.of(comes).sum(), Reverse(least.of(goes).sum()));
+            is_due.then_some((closeness, has_to_copy, leads, carried, exchange))
         });
         ranked.min().map(|(.., exchange)| exchange)
     }

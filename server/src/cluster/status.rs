@@ -52,6 +52,8 @@ pub async fn of_this(place: &Place) -> NodeStatus {
         let loads = place.loads.lock();
         captains.iter().map(|captain| loads.get(captain).copied().unwrap_or(0)).collect()
     };
+    let mut weights = place.weights.lock().clone();
+    weights.retain(|weight| captains.contains(&weight.captain));
     NodeStatus {
         peer: place.peer(),
         is_live: true,
@@ -69,6 +71,7 @@ pub async fn of_this(place: &Place) -> NodeStatus {
         captains,
         loads,
         crews,
+        weights,
     }
 }
 
