@@ -202,6 +202,7 @@ async fn leases_go_where_they_are_told_and_leave_nodes_that_end() {
     assert!(success && said.contains("is drained"), "{said}{error}");
     tellers.go_on().await;
     assert!(!holders(&client).await.contains(&3));
+    assert_eq!(state(&client, &relocate(1, 3)).await, "55000", "it would give the lease away again");
     for at in 0..3 {
         assert_eq!(state(&client, &relocate(at, 1)).await, "");
     }
