@@ -191,6 +191,8 @@ pub struct Db {
     /// What is known of their watches.
     pub(crate) covered: Mutex<Covered>,
     pub(crate) sizes: Mutex<Sizes>,
+    /// This node gives away whatever lease it gets.
+    pub(crate) is_drained: AtomicBool,
     resumed: AtomicU64,
     /// So many commits over crews are not tried in one round, as one was refused.
     pub(crate) untried: AtomicU64,
@@ -266,6 +268,7 @@ impl Db {
             is_apart: AtomicBool::new(false),
             covered: Mutex::default(),
             sizes: Mutex::default(),
+            is_drained: AtomicBool::new(false),
             resumed: AtomicU64::new(0),
             untried: AtomicU64::new(0),
             turns: Arc::default(),

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -73,6 +74,31 @@ impl Db {
         elsewhere.filter_map(|range| sizes.get(&range.range)).sum()
     }
 
+    /// From now on this node gives away whatever lease it gets, and says so.
+    pub fn set_drained(&self) {
+        self.is_drained.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a node says that it is drained.
+    pub async fn is_drained(&self, node: NodeId) -> bool {
+        self.survey_of(node).await.is_some_and(|surveyed| surveyed.is_drained)
+    }
+
+    /// What a node says, which may be this one, if it answers soon.
+    async fn survey_of(&self, node: NodeId) -> Option<Surveyed> {
+        let digest = digest(&self.store().known());
+        if node == self.node {
+            return Some(self.surveyed(node, digest));
+        }
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.first.link.ask_node(node, Body::Survey(digest)) => outcome,
+            () = self.store().env().runtime.sleep(PATIENCE) => None,
+        };
+        let Some(Outcome::Surveyed(surveyed)) = outcome else { return None };
+        Some(surveyed)
+    }
+
     /// What `node` is told, which knows ranges with this digest.
     pub(crate) fn surveyed(&self, node: NodeId, its_digest: u64) -> Surveyed {
         let store = self.store();
@@ -88,7 +114,7 @@ impl Db {
             Some(Led { captain, lease, sizes: lacked.filter_map(size).collect() })
         });
         let ranges = if digest(&known) == its_digest { Vec::new() } else { Descriptors::of(&known).ranges };
-        Surveyed { ranges, led: led.collect() }
+        Surveyed { ranges, led: led.collect(), is_drained: self.is_drained.load(Ordering::Relaxed) }
     }
 }
 

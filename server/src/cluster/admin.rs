@@ -128,6 +128,9 @@ impl admin_server::Admin for Service {
         }
         if place.clients.phase() == Phase::Serving {
             place.clients.enter(Phase::Draining);
+            if let Some(opened) = place.opened() {
+                opened.db.set_drained();
+            }
             tracing::info!("this node is drained");
             let place = Arc::clone(place);
             tokio::spawn(async move {

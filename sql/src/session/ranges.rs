@@ -139,6 +139,12 @@ impl Session {
         self.node.catch_up(&self.cancel).await?;
         Box::pin(self.node.db().survey()).await;
         let (captain, to) = self.check_relocation(relocate)?;
+        if Box::pin(self.node.db().is_drained(to)).await {
+            let hint = "It takes leases again when it has been restarted.";
+            return Err(
+                SqlError::new(SqlState::OBJECT_NOT_IN_STATE, format!("node {to} is drained")).hint(hint)
+            );
+        }
         self.node.db().relocate(captain, to, &self.cancel).await?;
         Ok(TAG.into())
     }

@@ -256,6 +256,9 @@ pub struct Surveyed {
     /// The crews that it leads.
     #[prost(message, repeated, tag = "2")]
     pub led: Vec<Led>,
+    /// It gives away whatever lease it gets.
+    #[prost(bool, tag = "3")]
+    pub is_drained: bool,
 }
 
 /// A crew that a node leads.
