@@ -480,6 +480,26 @@ fn ranges_are_split_and_leases_moved_from_a_node_that_has_none_of_them() {
 }
 
 #[test]
+fn a_merge_of_crews_waits_for_as_long_as_replicas_are_copied() {
+    let cluster = five(0);
+    cluster.run(async {
+        seat_all(&cluster).await;
+        let merge = || at(&cluster, 0, |db| async move { db.merge(&bytes("k")).await });
+        let begun = cluster.now_ms();
+        let outcome = merge().await;
+        assert!(outcome.is_err() && cluster.now_ms() < begun + 25_000, "nothing is copied: {outcome:?}");
+        let copies = async {
+            for nodes in [[0, 2, 3], [0, 1, 3], [0, 1, 2]] {
+                cluster.sleep_ms(8_000).await;
+                seat(&cluster, "k", nodes).await;
+            }
+        };
+        let (outcome, ()) = futures_util::join!(merge(), copies);
+        outcome.expect("merged");
+    });
+}
+
+#[test]
 fn nobody_serves_a_crew_who_lacks_one_of_its_ranges() {
     let cluster = five(0);
     cluster.run(async {
