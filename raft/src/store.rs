@@ -260,6 +260,8 @@ pub struct StoreStats {
     pub flushes: u64,
     /// Replicas that were looked at because time has passed: those to which nothing happens are to cost nothing.
     pub visits: u64,
+    /// Bytes of snapshots that were sent, without what was sent again for being lost.
+    pub shipped_bytes: u64,
 }
 
 /// A store to be. Boxed, as the code of a future is made wherever it is awaited, with all that it awaits.
@@ -1251,6 +1253,7 @@ pub(crate) struct StatCounters {
     pub(crate) log_end: AtomicU64,
     pub(crate) flushes: AtomicU64,
     pub(crate) visits: AtomicU64,
+    pub(crate) shipped_bytes: AtomicU64,
 }
 
 impl StatCounters {
@@ -1262,6 +1265,7 @@ impl StatCounters {
             log_end: self.log_end.load(Ordering::Relaxed),
             flushes: self.flushes.load(Ordering::Relaxed),
             visits: self.visits.load(Ordering::Relaxed),
+            shipped_bytes: self.shipped_bytes.load(Ordering::Relaxed),
         }
     }
 }

@@ -115,8 +115,9 @@ impl Db {
         self.patiently(cancel, fill).await
     }
 
-    /// Has the crews on both sides of the key `at` be one: that whose captain begins first.
-    pub(crate) async fn join_crews_at(&self, at: &Bytes) -> Result<(), TxnError> {
+    /// Has the crews on both sides of the key `at` be one: that whose captain begins first. The other one may have to be copied to
+    /// its nodes, which is waited for as long as anything is copied: a store sends one snapshot at a time, so it may be another's turn.
+    pub(crate) async fn join_crews_at(&self, at: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
         let two = || {
             let ranges = self.store().known();
             let sides = [ranges.before(at).filter(|_| !at.is_empty())?.captain(), ranges.find(at)?.captain()];
@@ -133,7 +134,18 @@ impl Db {
             }
             self.is_served(self.captain_of(at)).await
         };
-        self.patiently(&CancelToken::default(), join).await
+        let mut shipped = 0;
+        loop {
+            let error = match self.patiently(cancel, join).await {
+                Err(error @ (TxnError::Retry { .. } | TxnError::Unavailable(_))) => error,
+                outcome => return outcome,
+            };
+            let now = self.shipped_bytes().await;
+            if now == shipped || self.store().is_closed() {
+                return Err(error);
+            }
+            shipped = now;
+        }
     }
 
     /// One attempt to have ranges go `from` a crew to another one, and be served there.

@@ -20,8 +20,13 @@ const TRY_AGAIN: Duration = Duration::from_millis(5);
 impl Db {
     /// Has no range begin with the key `at`: one that does becomes a part of the one before. If these are of two crews, those become one.
     pub async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
+        self.merge_until(at, &CancelToken::default()).await
+    }
+
+    /// The same for who may `cancel` it while crews are waited for.
+    pub async fn merge_until(&self, at: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
         self.survey().await;
-        self.join_crews_at(at).await?;
+        self.join_crews_at(at, cancel).await?;
         match &self.crew(self.captain_of(at)).target() {
             Target::Local(leaseholder) => leaseholder.merge(at).await,
             Target::Remote(link) => {

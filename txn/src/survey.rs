@@ -84,6 +84,15 @@ impl Db {
         self.survey_of(node).await.is_some_and(|surveyed| surveyed.is_drained)
     }
 
+    /// Bytes of snapshots that all nodes have sent, as far as they answer: it changes while replicas are copied, whoever leads them.
+    pub(crate) async fn shipped_bytes(&self) -> u64 {
+        let mut asked = vec![self.survey_of(self.node)];
+        for node in self.first.link.contacts() {
+            asked.push(self.survey_of(node));
+        }
+        join_all(asked).await.into_iter().flatten().map(|surveyed| surveyed.shipped_bytes).sum()
+    }
+
     /// What a node says, which may be this one, if it answers soon.
     async fn survey_of(&self, node: NodeId) -> Option<Surveyed> {
         let digest = digest(&self.store().known());
@@ -114,7 +123,8 @@ impl Db {
             Some(Led { captain, lease, sizes: lacked.filter_map(size).collect() })
         });
         let ranges = if digest(&known) == its_digest { Vec::new() } else { Descriptors::of(&known).ranges };
-        Surveyed { ranges, led: led.collect(), is_drained: self.is_drained.load(Ordering::Relaxed) }
+        let is_drained = self.is_drained.load(Ordering::Relaxed);
+        Surveyed { ranges, led: led.collect(), is_drained, shipped_bytes: store.stats().shipped_bytes }
     }
 }
 

@@ -123,6 +123,7 @@ impl Sending {
                 return Ok(Progress::Wait(Duration::from_nanos(self.pace_nanos - now)));
             }
             let frame = self.read_piece()?;
+            inner.stats.shipped_bytes.fetch_add(frame.len() as u64, Ordering::Relaxed);
             self.pace_nanos = now + frame.len() as u64 * 1_000_000_000 / self.config.bytes_per_second.max(1);
             self.moved_nanos = Some(now);
             self.send(inner, frame);

@@ -123,7 +123,7 @@ impl Session {
         }
         for key in keys {
             if split.merges {
-                self.node.db().merge(&key).await?;
+                self.node.db().merge_until(&key, &self.cancel).await?;
             } else if split.apart {
                 self.node.db().lead_apart(&key, &end, &self.cancel).await?;
             } else {

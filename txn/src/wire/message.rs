@@ -259,6 +259,9 @@ pub struct Surveyed {
     /// It gives away whatever lease it gets.
     #[prost(bool, tag = "3")]
     pub is_drained: bool,
+    /// Bytes of snapshots that it has sent since it was started.
+    #[prost(uint64, tag = "4")]
+    pub shipped_bytes: u64,
 }
 
 /// A crew that a node leads.

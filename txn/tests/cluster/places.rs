@@ -485,6 +485,10 @@ fn a_merge_of_crews_waits_for_as_long_as_replicas_are_copied() {
     cluster.run(async {
         seat_all(&cluster).await;
         let merge = || at(&cluster, 0, |db| async move { db.merge(&bytes("k")).await });
+        let cancel = CancelToken::default();
+        cancel.cancel();
+        let outcome = at(&cluster, 0, |db| async move { db.merge_until(&bytes("k"), &cancel).await }).await;
+        assert!(matches!(outcome, Err(TxnError::Canceled)), "{outcome:?}");
         let begun = cluster.now_ms();
         let outcome = merge().await;
         assert!(outcome.is_err() && cluster.now_ms() < begun + 25_000, "nothing is copied: {outcome:?}");
