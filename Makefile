@@ -13,6 +13,9 @@ CLUSTER_SEEDS ?= 1000
 FAULTS ?= 100
 GAP_MS ?= 1000
 
+# Clients that catch errors, which no seed has by itself.
+CATCH := --workload catch,catch,catch,catch,catch,catch
+
 .PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash check fmt clippy
 
 setup: ## installs what is missing
@@ -46,7 +49,7 @@ suite: setup
 	.ci/cargo nextest run --workspace
 
 # With the binaries that the suite has built: to optimize them whole takes longer than the seeds take with these.
-simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and 3 crashes; 130 of clusters, 37 of them with leases apart
+simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and 3 crashes; 140 of clusters, 43 of them with leases apart
 	$(BUILT)/cairn-jepsen sim --seed 1 --seeds 500 --twice 50 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 40 --twice 4 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 13 --nodes 5 --twice 1 --quiet
@@ -55,6 +58,8 @@ simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and
 	$(BUILT)/cairn-jepsen cluster --apart --seed 1 --seeds 20 --twice 2 --quiet
 	$(BUILT)/cairn-jepsen cluster --apart --seed 21 --seeds 7 --nodes 5 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster --apart --seed 31 --seeds 10 --spares 2 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster $(CATCH) --seed 1 --seeds 4 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster $(CATCH) --apart --seed 1 --seeds 6 --twice 1 --quiet
 
 jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of processes (FAULTS=number GAP_MS=longest): jepsen-out
 	.ci/cargo build --release -p cairn-server -p cairn-jepsen
@@ -67,6 +72,8 @@ jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of 
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(CATCH) --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(CATCH) --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --together --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/together
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/apart
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/five

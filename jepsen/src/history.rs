@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::check::catch::Facts;
 use crate::check::group::Group;
 use crate::check::linear::Operation;
 use crate::check::monotonic::Counts;
@@ -148,6 +149,8 @@ pub struct Histories {
     pub groups: BTreeMap<Table, Vec<Group>>,
     /// Monotonic workload.
     pub counts: Counts,
+    /// Catch workload.
+    pub facts: Facts,
     /// Whole accounts tables as read at a snapshot, for time travel.
     pub snapshots: Vec<(String, Vec<(i64, i64)>)>,
     /// What a client saw that it must not have seen.

@@ -29,7 +29,7 @@ pub struct Arguments {
     /// What the clients do.
     #[arg(long = "workload", value_enum, value_delimiter = ',', default_values_t = [
         Workload::Bank, Workload::Register, Workload::Set, Workload::Append, Workload::Queue, Workload::References,
-        Workload::LongFork, Workload::Sequential, Workload::Monotonic, Workload::Unique,
+        Workload::LongFork, Workload::Sequential, Workload::Monotonic, Workload::Unique, Workload::Catch,
     ])]
     workloads: Vec<Workload>,
     /// Plants a bug in every node, which must be found.

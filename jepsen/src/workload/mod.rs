@@ -2,6 +2,7 @@
 
 pub mod append;
 pub mod bank;
+pub mod catch;
 pub mod cells;
 pub mod committed;
 pub mod groups;
@@ -53,6 +54,8 @@ pub enum Workload {
     Monotonic,
     /// Names that are claimed; none has two owners.
     Unique,
+    /// Facts that are learnt from errors and conflicts, too; serializable.
+    Catch,
 }
 
 /// Where a table or an index is split.
@@ -111,6 +114,13 @@ impl Workload {
             Workload::Sequential => &[Rows("chains", PART), Rows("chains", LAST_PART)],
             Workload::Monotonic => &[Rows("counters", 1), Rows("counters", 3)],
             Workload::Unique => &[Rows("names", PART), Rows("names", LAST_PART), Index("names_v", 3)],
+            Workload::Catch => &[
+                Rows("facts", PART),
+                Index("facts_v", 0),
+                Index("ties_v", 0),
+                Rows("ties", PART),
+                Rows("posts", 0),
+            ],
         }
     }
 }
@@ -183,6 +193,7 @@ pub async fn set_up<C: Client>(
             Workload::Sequential => groups::set_up(client, Table::Chains).await?,
             Workload::Monotonic => monotonic::set_up(client).await?,
             Workload::Unique => unique::set_up(client).await?,
+            Workload::Catch => catch::set_up(client).await?,
             usual => unreachable!("{usual:?} has its tables"),
         }
     }
@@ -244,6 +255,7 @@ pub async fn step<C: Client>(workload: Workload, client: &mut C, context: &Conte
         Workload::Sequential => groups::chain(client, context).await,
         Workload::Monotonic => monotonic::step(client, context).await,
         Workload::Unique => unique::step(client, context).await,
+        Workload::Catch => catch::step(client, context).await,
     }
 }
 
@@ -293,6 +305,7 @@ async fn check_state<C: Client>(
         Workload::Sequential => groups::check(client, recorder, Table::Chains).await,
         Workload::Monotonic => monotonic::check(client, recorder).await,
         Workload::Unique => unique::check(client, recorder).await,
+        Workload::Catch => catch::check(client, recorder).await,
     };
     checked.map_err(|failure| format!("the final check failed: {failure}"))
 }
@@ -301,7 +314,8 @@ fn check_histories(recorder: &Recorder) -> Result<(), String> {
     recorder.with(|histories| {
         let history = crate::check::linear::check(&histories.operations, register::INITIAL)
             .and_then(|()| crate::check::serial::check(&histories.transactions, histories.real_time))
-            .and_then(|()| crate::check::append::check(&histories.appends, histories.real_time));
+            .and_then(|()| crate::check::append::check(&histories.appends, histories.real_time))
+            .and_then(|()| crate::check::catch::check(&histories.facts.transactions));
         match (&histories.violations[..], history) {
             ([], history) => history,
             ([only], Ok(())) => Err(only.clone()),

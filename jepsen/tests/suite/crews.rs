@@ -132,6 +132,13 @@ fn makes_the_difference(plant: Plant, plan: impl Fn(u64) -> Plan) {
 }
 
 #[test]
+fn a_read_that_goes_with_its_savepoint() {
+    let catches = |seed| Plan { by_index: true, ms: 1_500, ..plan(seed, Workload::Catch, &[], 0) };
+    assert_eq!(run(&catches(1)).failure, None);
+    is_found(Plant::ForgetReleased, catches, &["no serial order"]);
+}
+
+#[test]
 fn a_stamp_from_an_earlier_tenure() {
     makes_the_difference(Plant::OldStamps, |seed| {
         let mut plan = Plan { ms: 1_500, ..plan(seed, Workload::Sequential, &[], 0) };

@@ -109,6 +109,8 @@ pub enum Plant {
     KeepTheDead,
     /// Who has said that a staging transaction lacks an intent lays it all the same.
     LateIntents,
+    /// What was seen under a lock that a savepoint gives back is not remembered as read.
+    ForgetReleased,
 }
 
 /// One simulation of a cluster.
@@ -172,7 +174,8 @@ impl Plan {
     /// The same where ranges are led apart. As crews are few, so are workloads: three, with three clients each, that meet.
     pub fn apart(seed: u64, nodes: usize) -> Plan {
         let mut all = <Workload as clap::ValueEnum>::value_variants().to_vec();
-        all.retain(|workload| *workload != Workload::Load);
+        // What catches errors runs where it is asked for, so that seeds stay what they are.
+        all.retain(|workload| !matches!(workload, Workload::Load | Workload::Catch));
         // One of them commits over crews all the time.
         let crossing = [
             Workload::Bank,
@@ -393,6 +396,7 @@ fn configs(plant: Option<Plant>) -> (StoreConfig, DbConfig) {
         Some(Plant::OldStamps) => db.faults.old_stamps = true,
         Some(Plant::KeepTheDead) => db.faults.keep_the_dead = true,
         Some(Plant::LateIntents) => db.faults.late_intents = true,
+        Some(Plant::ForgetReleased) => db.faults.forget_released = true,
     }
     (store, db)
 }
