@@ -262,6 +262,25 @@ fn a_reference_that_is_taken_back_has_found_no_key_behind_the_snapshot() {
     });
 }
 
+/// A strict transaction's foreign keys go by its snapshot, but for those to a partitioned table.
+#[test]
+fn a_strict_reference_finds_no_key_of_a_partition_behind_the_snapshot() {
+    let cluster = Cluster::new(6, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let mut rival = connect(&cluster, first).await;
+        let mut clerk = connect(&cluster, (first + 1) % NODES).await;
+        rival.sql("CREATE TABLE parent (id int PRIMARY KEY) PARTITION BY RANGE (id)").await;
+        rival.sql("CREATE TABLE part PARTITION OF parent DEFAULT").await;
+        rival.sql("CREATE TABLE child (id int REFERENCES parent)").await;
+        clerk.sql("SET cairn.retry_conflicts = off").await;
+        clerk.sql("BEGIN; SELECT count(*) FROM parent").await;
+        rival.sql("INSERT INTO parent VALUES (1)").await;
+        let ended = clerk.run("SAVEPOINT s; INSERT INTO child VALUES (1); ROLLBACK TO s; COMMIT").await;
+        assert_eq!(ended.err().map(|error| error.state()), Some(SqlState::SERIALIZATION_FAILURE));
+    });
+}
+
 /// No commit looks at the key, and the snapshot moves on at the other table's crew.
 #[test]
 fn who_has_inserted_nothing_for_a_key_does_not_find_it_gone() {
