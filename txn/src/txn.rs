@@ -1218,7 +1218,7 @@ impl Txn {
 
     /// Whether reads must be found unchanged when the timestamp moves.
     #[inline]
-    pub(crate) fn remembers_reads(&self) -> bool {
+    pub fn remembers_reads(&self) -> bool {
         self.options.isolation == Isolation::Serializable && self.options.as_of.is_none() && !self.passes_over
     }
 

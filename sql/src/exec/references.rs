@@ -444,6 +444,11 @@ impl Relations {
             let is_plain = |plan: &ReferencePlan| plan.key.id == r.constraint && plan.partitions.is_none();
             newer.binary_search(&r.key).is_ok() && self.references.iter().any(is_plain)
         };
+        // There SERIALIZABLE has found the key and read that it is absent. No commit tells that once the row is taken back.
+        let is_in_doubt = |r: &Refers| newer.binary_search(&r.key).is_ok() && !is_too_new(r);
+        if !newer.is_empty() && txn.remembers_reads() && references.iter().any(is_in_doubt) {
+            return Err(changed_meanwhile());
+        }
         let is_missing =
             |r: &Refers| r.key.is_empty() || absent.binary_search(&r.key).is_ok() || is_too_new(r);
         Ok(references.into_iter().filter(is_missing).collect())
