@@ -281,6 +281,23 @@ fn a_strict_reference_finds_no_key_of_a_partition_behind_the_snapshot() {
     });
 }
 
+/// At another level nothing would be left of what the error has told.
+#[test]
+fn the_isolation_level_stays_behind_an_error_that_was_caught() {
+    let cluster = Cluster::new(6, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let mut clerk = connect(&cluster, first).await;
+        clerk.sql("CREATE TABLE u (id int PRIMARY KEY); INSERT INTO u VALUES (1)").await;
+        clerk.sql("BEGIN ISOLATION LEVEL READ COMMITTED; SAVEPOINT s").await;
+        let taken = clerk.run("INSERT INTO u VALUES (1)").await;
+        assert_eq!(taken.err().map(|error| error.state()), Some(SqlState::UNIQUE_VIOLATION));
+        clerk.sql("ROLLBACK TO s; RELEASE s").await;
+        let set = clerk.run("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE").await;
+        assert_eq!(set.err().map(|error| error.state()), Some(SqlState::ACTIVE_TRANSACTION));
+    });
+}
+
 /// No commit looks at the key, and the snapshot moves on at the other table's crew.
 #[test]
 fn who_has_inserted_nothing_for_a_key_does_not_find_it_gone() {
