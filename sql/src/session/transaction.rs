@@ -38,7 +38,7 @@ pub struct Transaction {
     pub(super) is_ending: bool,
     /// A conflict that it does not get past, from whatever savepoint it goes on.
     lost: Option<SqlError>,
-    /// Statements that have completed in it.
+    /// Statements that have completed in it; one at least where one has read and failed.
     pub(super) statements: u64,
     /// The client has asked for locks, and counts on them. That is no statement: its modes may still be set.
     pub(super) has_asked_for_locks: bool,
@@ -443,6 +443,10 @@ impl Session {
             return self.rollback().await;
         }
         txn.has_told_error = true;
+        if txn.txn.drawn().is_some() {
+            // It has read: what may be set only before any query would begin anew without that.
+            txn.statements = txn.statements.max(1);
+        }
         let had_failed = std::mem::replace(&mut txn.failed, true);
         if had_failed || !txn.savepoints.is_empty() {
             return;
