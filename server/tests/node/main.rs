@@ -356,6 +356,26 @@ async fn a_lock_wait_is_canceled_and_times_out() {
 }
 
 #[tokio::test]
+async fn a_timeout_holds_for_the_rest_of_the_query_string_that_sets_it() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &[]);
+    let (holder, waiter) = (connect(&node).await, connect(&node).await);
+    holder.batch_execute("CREATE TABLE t (a int PRIMARY KEY); INSERT INTO t VALUES (1)").await.unwrap();
+    holder.batch_execute("BEGIN; DELETE FROM t WHERE a = 1").await.unwrap();
+    let waits = "SET lock_timeout = '20s'; SET statement_timeout = 100; DELETE FROM t WHERE a = 1";
+    let error = waiter.batch_execute(waits).await.unwrap_err();
+    let error = error.as_db_error().unwrap();
+    assert_eq!(
+        (error.code().code(), error.message()),
+        ("57014", "canceling statement due to statement timeout")
+    );
+    waiter.batch_execute("SET statement_timeout = 500").await.unwrap();
+    waiter.batch_execute("SET statement_timeout = 0; SELECT pg_sleep(0.7)").await.unwrap();
+    holder.batch_execute("COMMIT").await.unwrap();
+    node.stop();
+}
+
+#[tokio::test]
 async fn a_copy_times_out_as_one_statement() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path(), &[]);
