@@ -27,7 +27,6 @@ mod watch;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -43,7 +42,7 @@ use output::Output;
 pub use reader::Budget;
 use reader::{End, Incoming, Reader};
 use registry::{Handle, Phase};
-use watch::{Cause, Watch};
+use watch::{Cause, Pace, Watch};
 
 /// Why a connection ends.
 #[derive(Debug)]
@@ -88,7 +87,7 @@ struct Connection<B, R, W> {
     output: Output<W>,
     handle: Arc<Handle>,
     cancel: CancelToken,
-    completed: Arc<AtomicU64>,
+    pace: Arc<Pace>,
     /// After an error in the extended protocol everything is skipped up to Sync.
     skipping: bool,
     /// Extended messages since the last Sync.
@@ -111,14 +110,14 @@ where
         session.on_terminate(Arc::new(move || terminated.terminate()));
         let notified = Arc::clone(&handle);
         session.on_notification(Arc::new(move || notified.notify()));
-        let completed = output.completed();
+        let pace = output.pace();
         Connection {
             session,
             reader,
             output,
             handle,
             cancel,
-            completed,
+            pace,
             skipping: false,
             pipeline: false,
             statement: Bytes::new(),
@@ -209,7 +208,7 @@ where
 
     async fn query(&mut self, sql: &str) -> Result<(), Failure> {
         let (result, cause) = {
-            let watch = watching(&self.session, &self.handle, &self.cancel, &self.completed);
+            let watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
             let statement = pin!(self.session.simple_query(sql, &mut self.output));
             watch::run(statement, &mut self.reader, watch).await
         };
@@ -220,7 +219,7 @@ where
     async fn call(&mut self, call: &Call) -> Result<(), Failure> {
         let Call { function, formats, args, result_format } = call;
         let (result, cause) = {
-            let watch = watching(&self.session, &self.handle, &self.cancel, &self.completed);
+            let watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
             let called = self.session.call(*function, formats, args, *result_format, &mut self.output);
             watch::run(pin!(called), &mut self.reader, watch).await
         };
@@ -230,7 +229,7 @@ where
     }
 
     async fn extended(&mut self, message: &Message<'_>, frame: &Frame) -> Result<(), Failure> {
-        let watch = watching(&self.session, &self.handle, &self.cancel, &self.completed);
+        let watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
         match message {
             Message::Parse { name, sql, types } => {
                 self.statement = text_of(frame, sql);
@@ -328,7 +327,7 @@ where
                 let message = converted
                     .and_then(|()| frame.decode())
                     .map_err(|error| Failure::Ending(Ending::Fatal(error)))?;
-                let mut watch = watching(&self.session, &self.handle, &self.cancel, &self.completed);
+                let mut watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
                 watch.timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
                 match message {
                     Message::CopyData(data) => {
@@ -370,7 +369,7 @@ where
         let failed = std::mem::take(&mut self.skipping);
         self.pipeline = false;
         let (result, cause) = {
-            let watch = watching(&self.session, &self.handle, &self.cancel, &self.completed);
+            let watch = watching(&self.session, &self.handle, &self.cancel, &self.pace);
             let statement = pin!(self.session.sync(failed, &mut self.output));
             watch::run(statement, &mut self.reader, watch).await
         };
@@ -555,9 +554,9 @@ fn watching<'a, B: Backend>(
     session: &B,
     handle: &'a Handle,
     cancel: &'a CancelToken,
-    completed: &'a AtomicU64,
+    pace: &'a Pace,
 ) -> Watch<'a> {
-    Watch { handle, cancel, timeout: session.statement_timeout(), completed }
+    Watch { handle, cancel, timeout: session.statement_timeout(), pace }
 }
 
 /// The part of a frame that holds `text`, to find positions in it. In ASCII a position is known

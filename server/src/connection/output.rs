@@ -6,8 +6,8 @@ use std::future::{poll_fn, ready};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::BufMut;
 use cairn_kv::seam::BoxFuture;
@@ -19,6 +19,7 @@ use cairn_sql::{Result, SqlError, SqlState};
 use tokio::io::AsyncWrite;
 
 use super::registry::Handle;
+use super::watch::Pace;
 
 /// When this much is buffered, it should be sent before more is produced.
 const FULL: usize = 64 << 10;
@@ -39,7 +40,7 @@ pub struct Output<W> {
     sent: usize,
     /// Counts completed statements: `statement_timeout` holds for each of a query string, and for what runs again
     /// for one of them.
-    completed: Arc<AtomicU64>,
+    pace: Arc<Pace>,
     /// A row that the protocol cannot carry: the statement fails instead.
     refused: Option<SqlError>,
     /// Nothing is sent while a statement runs.
@@ -61,7 +62,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
             buffer: Vec::with_capacity(KEPT / 4),
             written: 0,
             sent: 0,
-            completed: Arc::default(),
+            pace: Arc::default(),
             refused: None,
             is_held: false,
             broken: None,
@@ -76,9 +77,9 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
         self.encoding
     }
 
-    /// How many statements have completed, to watch while one runs.
-    pub fn completed(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.completed)
+    /// How far statements have come, to watch while one runs.
+    pub fn pace(&self) -> Arc<Pace> {
+        Arc::clone(&self.pace)
     }
 
     /// The error that broke the stream.
@@ -383,9 +384,13 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
         self.encoding = encoding;
     }
 
+    fn time_limit(&mut self, timeout: Option<Duration>) {
+        self.pace.limit(timeout);
+    }
+
     fn complete(&mut self, tag: &str) {
         if !self.is_held {
-            self.completed.fetch_add(1, Ordering::Relaxed);
+            self.pace.complete();
         }
         self.buffer.put_u8(b'C');
         self.buffer.put_u32(tag.len() as u32 + 5);

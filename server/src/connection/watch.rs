@@ -40,10 +40,36 @@ pub struct Watch<'a> {
     pub handle: &'a Handle,
     /// Of the session.
     pub cancel: &'a CancelToken,
-    /// `statement_timeout`.
+    /// `statement_timeout`, to begin with.
     pub timeout: Option<Duration>,
-    /// Counts completed statements; each starts the timeout anew.
-    pub completed: &'a AtomicU64,
+    /// What starts it anew.
+    pub pace: &'a Pace,
+}
+
+/// What statements tell while they run, and their session cannot be asked.
+#[derive(Default)]
+pub struct Pace {
+    completed: AtomicU64,
+    /// Nanoseconds that the one at work may take; zero: any.
+    limit: AtomicU64,
+}
+
+impl Pace {
+    /// A statement is complete: the next one has its own time.
+    pub fn complete(&self) {
+        self.completed.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// `statement_timeout` from now on.
+    pub fn limit(&self, timeout: Option<Duration>) {
+        let nanos = timeout.map_or(0, |timeout| (timeout.as_nanos() as u64).max(1));
+        self.limit.store(nanos, Ordering::Relaxed);
+    }
+
+    /// How many are complete, and the limit.
+    fn told(&self) -> (u64, u64) {
+        (self.completed.load(Ordering::Relaxed), self.limit.load(Ordering::Relaxed))
+    }
 }
 
 /// Polls `statement` to its end.
@@ -52,12 +78,8 @@ pub async fn run<F: Future, R: AsyncRead + Unpin>(
     reader: &mut Reader<R>,
     watch: Watch<'_>,
 ) -> (F::Output, Option<Cause>) {
-    let mut timeout = watch.timeout.map(|duration| Timeout {
-        duration,
-        deadline: Instant::now() + duration,
-        completed: watch.completed.load(Ordering::Relaxed),
-        timer: None,
-    });
+    watch.pace.limit(watch.timeout);
+    let mut timeout = Timeout::begin(watch.pace.told());
     let mut goodbye: Option<Pin<Box<Sleep>>> = None;
     let mut cause = None;
     poll_fn(|cx| {
@@ -68,7 +90,7 @@ pub async fn run<F: Future, R: AsyncRead + Unpin>(
             watch.handle.watch(cx.waker());
             cause = if watch.handle.is_killed() {
                 Some(Cause::Shutdown)
-            } else if timeout.as_mut().is_some_and(|timeout| timeout.poll(watch.completed, cx)) {
+            } else if timeout.poll(watch.pace, cx) {
                 Some(Cause::Timeout)
             } else if poll_gone(reader, &mut goodbye, cx) {
                 Some(Cause::Gone)
@@ -88,23 +110,25 @@ pub async fn run<F: Future, R: AsyncRead + Unpin>(
 
 /// `statement_timeout` of the statement at work.
 struct Timeout {
-    duration: Duration,
-    deadline: Instant,
-    completed: u64,
+    /// What [`Pace`] told when it began.
+    told: (u64, u64),
+    deadline: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Timeout {
-    fn poll(&mut self, completed: &AtomicU64, cx: &mut Context<'_>) -> bool {
-        let completed = completed.load(Ordering::Relaxed);
-        if completed != self.completed {
-            self.completed = completed;
-            self.deadline = Instant::now() + self.duration;
-            if let Some(timer) = &mut self.timer {
-                timer.as_mut().reset(self.deadline);
-            }
+    fn begin(told: (u64, u64)) -> Timeout {
+        let (_, nanos) = told;
+        let deadline = (nanos > 0).then(|| Instant::now() + Duration::from_nanos(nanos));
+        Timeout { told, deadline, timer: None }
+    }
+
+    fn poll(&mut self, pace: &Pace, cx: &mut Context<'_>) -> bool {
+        let told = pace.told();
+        if told != self.told {
+            *self = Timeout::begin(told);
         }
-        let deadline = self.deadline;
+        let Some(deadline) = self.deadline else { return false };
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         timer.as_mut().poll(cx).is_ready()
     }

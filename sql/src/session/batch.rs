@@ -46,6 +46,7 @@ impl Session {
             if self.batch.is_several {
                 self.ensure_transaction();
                 self.txn.as_mut().expect("just opened").shared = true;
+                sink.time_limit(self.statement_timeout());
             }
             let item = Item { statement, text: self.batch.text[text].into() };
             self.begin_step(Some(Act::Item(item.clone())));

@@ -135,6 +135,8 @@ pub trait ResultSink: Send {
     }
     /// What the client speaks from now on.
     fn client_encoding(&mut self, _encoding: Encoding) {}
+    /// One of several statements of a query string begins, with this `statement_timeout`: those before may have changed it.
+    fn time_limit(&mut self, _timeout: Option<Duration>) {}
     /// A statement is complete; the tag is `INSERT 0 1`, `SELECT 5` and so on.
     fn complete(&mut self, tag: &str);
     /// An empty query string.
