@@ -1172,6 +1172,35 @@ fn a_split_cuts_the_blocks_of_all_transactions() {
     });
 }
 
+/// Who waits for a key of a block makes its transaction the holder of the lock, without that having waited for anything.
+#[test]
+fn a_row_that_is_locked_by_a_block_is_read_with_what_is_committed_below() {
+    let world = World::new(15);
+    let db = world.open(DbConfig { resolve_lag_micros: 1_000_000, ..DbConfig::default() });
+    let runtime = support::Tasks(Arc::clone(&world.executor));
+    world.executor.run(async move {
+        use cairn_kv::seam::Runtime;
+        let mut below = begin(&db);
+        let rows = vec![(bytes("table0"), bytes("1")), (bytes("table1"), bytes("1"))];
+        below.insert_new(rows).await.expect("insert");
+        below.commit().await.expect("commit");
+        let mut above = db.begin(options(Isolation::ReadCommitted, 1));
+        assert_eq!(get(&mut above, "table1").await.as_deref(), Some("1"));
+        let savepoint = above.savepoint();
+        above.change_seen(vec![(bytes("table1"), None)]).await.expect("change");
+        above.rollback_to(savepoint).await.expect("nothing was locked");
+        let mut waiter = db.begin(options(Isolation::ReadCommitted, 2));
+        let goes_on = async {
+            runtime.sleep(Duration::from_millis(100)).await;
+            above.begin_statement().await.expect("begins");
+            assert_eq!(above.get_for_update(b"table1").await.expect("its own"), Some(bytes("1")));
+            above.rollback().await;
+        };
+        let (found, ()) = futures_util::join!(waiter.get_for_update(b"table1"), goes_on);
+        assert_eq!(found.expect("granted"), Some(bytes("1")));
+    });
+}
+
 /// What was superseded before a split is garbage of the new range.
 #[test]
 fn a_range_that_was_split_off_has_its_garbage_collected() {
