@@ -107,7 +107,12 @@ impl Leaseholder {
                 .ok_or(TxnError::LockTimeout)?,
         };
         let before = match &attempt {
-            Attempt::AlreadyHeld => return Ok(None),
+            Attempt::AlreadyHeld => {
+                if let Some(own) = own {
+                    Box::pin(self.resolve_below_block(own, key, patience.cancel)).await?;
+                }
+                return Ok(None);
+            }
             Attempt::Granted { before } => *before,
             Attempt::Waiting(waiting) => waiting.before(),
             Attempt::Deadlock(_) => Strengths::NONE,
@@ -168,6 +173,23 @@ impl Leaseholder {
                 Box::pin(self.have_resolved(holder, key, patience.cancel)).await?;
             }
         }
+    }
+
+    /// A transaction may have a lock that it has never waited for, as somebody has met its block ([`LockTable::yield_to`]). What others
+    /// have of the key then lies below that, and is committed.
+    async fn resolve_below_block(
+        &self,
+        own: &Arc<IntentHolder>,
+        key: &[u8],
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        if BlockReader::new(own).find(self.engine(), key)?.is_none() {
+            return Ok(());
+        }
+        while let Some(below) = self.intent_of_other(key, Some(own))? {
+            self.have_resolved(below, key, cancel).await?;
+        }
+        Ok(())
     }
 
     /// Has the intent on `key` of a transaction that has committed resolved before its others. That waits for no lock.
