@@ -934,10 +934,6 @@ fn who_needs_one_key_of_a_large_transaction_waits_for_no_others_to_be_resolved()
 
 #[test]
 fn of_two_large_transactions_on_one_key_no_more_is_resolved_for_it_than_of_one() {
-    if support::IS_REMOTE {
-        // Only the leaseholder's own gateway lays blocks.
-        return;
-    }
     let world = World::new(15);
     let db = world.open(DbConfig::default());
     let (executor, engine) = (Arc::clone(&world.executor), Arc::clone(&world.engine));
@@ -1139,10 +1135,6 @@ fn who_writes_in_bulk_is_held_back_where_compactions_fall_behind() {
 
 #[test]
 fn a_split_cuts_the_blocks_of_all_transactions() {
-    if support::IS_REMOTE {
-        // Only the leaseholder's own gateway lays blocks.
-        return;
-    }
     let world = World::new(15);
     let db = world.open(DbConfig { resolve_lag_micros: 1_000_000, ..DbConfig::default() });
     let engine = Arc::clone(&world.engine);
