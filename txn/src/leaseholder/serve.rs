@@ -89,6 +89,8 @@ impl Leaseholder {
     /// whether or not somebody still waits for the answer.
     pub async fn serve(self: &Arc<Leaseholder>, request: Option<Request>) -> Bytes {
         let mut is_heard = false;
+        // Its keys are in use behind the answer: no later leaseholder may be at work on a copy of it then.
+        let is_load = matches!(request, Some(Request { body: Some(Body::Load(_)), .. }));
         let (node, mut outcome) = match request {
             Some(request) => (request.gateway.node, self.answer(request, &mut is_heard).await),
             None => (0, Err(malformed())),
@@ -100,7 +102,9 @@ impl Leaseholder {
         );
         // That something did not happen may be said by nobody but who has the lease, as what did: under a later one it
         // may have happened.
-        if is_refused && (self.is_over() || self.confirm_newest(&CancelToken::default()).await.is_err()) {
+        if (is_refused || is_load)
+            && (self.is_over() || self.confirm_newest(&CancelToken::default()).await.is_err())
+        {
             outcome = Ok(self.not_leaseholder(true));
         }
         let answer = Answer {
