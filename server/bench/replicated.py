@@ -206,11 +206,7 @@ def measure(args, root):
         for peer in peers:
             peer.start()
         results["idle"] = idle(peers, 2 * args.seconds)
-        for peer in peers:
-            begin = time.monotonic()
-            init = ["pgbench", "-i", "-q", "-s", str(args.scale), *peer.endpoints(False)[0].connection()]
-            subprocess.run(init, check=True, capture_output=True)
-            progress(f"{peer.name}: pgbench -i -s {args.scale}: {time.monotonic() - begin:.1f} s")
+        results["load"] = {peer.name: load(peer.endpoints(False)[0], args.scale) for peer in peers}
         for script, clients, spread, wanted in WORK:
             for mode in args.modes.split(","):
                 results["pgbench"].append(pgbench(args, peers, script, mode, clients, spread, wanted))
@@ -221,6 +217,7 @@ def measure(args, root):
             results["pgbench"].append(pgbench(args, peers, "tpcb-like", mode, 8, True, WANTED_APART, how))
         for peer in peers:
             check_balances(peer)
+        results["load"]["cairn at a node without the lease"] = load(peers[1].leader_first()[-1], args.scale)
     finally:
         for peer in peers:
             peer.stop()
@@ -232,6 +229,15 @@ def heading(args):
     commit = subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True).stdout.strip()
     today = time.strftime("%Y-%m-%d")
     return {"commit": commit, "date": today, "cores": os.cpu_count(), "seconds": args.seconds, "runs": args.runs}
+
+
+def load(endpoint, scale):
+    """Seconds of `pgbench -i`."""
+    begin = time.monotonic()
+    subprocess.run(["pgbench", "-i", "-q", "-s", str(scale), *endpoint.connection()], check=True, capture_output=True)
+    seconds = time.monotonic() - begin
+    progress(f"{endpoint.name}: pgbench -i -s {scale}: {seconds:.1f} s")
+    return seconds
 
 
 def split_accounts(cairn, scale):
@@ -340,5 +346,7 @@ def report(results):
         lines.append(f"| {row['name']} | {rates} | {cpu[0]} | {cpu[1]} | {row['failed']} |")
     shares = ", ".join(f"{name} {share:.1%}" for name, share in results["idle"].items())
     lines += ["", *table_of_bounded(results["latency"])]
+    loads = ", ".join(f"{name} {seconds:.1f} s" for name, seconds in results["load"].items())
+    lines += ["", f"`pgbench -i`: {loads}."]
     lines += ["", f"Idle, all three servers together, of one core: {shares}.", ""]
     return "\n".join(lines)
