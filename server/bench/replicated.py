@@ -233,8 +233,12 @@ def heading(args):
 
 def load(endpoint, scale):
     """Seconds of `pgbench -i`."""
+    # What the other side has left to write would hold up this one's syncs, for longer than a lease lasts.
+    os.sync()
     begin = time.monotonic()
-    subprocess.run(["pgbench", "-i", "-q", "-s", str(scale), *endpoint.connection()], check=True, capture_output=True)
+    done = subprocess.run(["pgbench", "-i", "-q", "-s", str(scale), *endpoint.connection()], capture_output=True, text=True)
+    if done.returncode != 0:
+        sys.exit(f"pgbench -i at {endpoint.name}: {done.stderr}")
     seconds = time.monotonic() - begin
     progress(f"{endpoint.name}: pgbench -i -s {scale}: {seconds:.1f} s")
     return seconds
