@@ -233,7 +233,7 @@ def heading(args):
 
 def load(endpoint, scale):
     """Seconds of `pgbench -i`."""
-    # What the other side has left to write would hold up this one's syncs, for longer than a lease lasts.
+    # What the other side has left to write would hold up this one's syncs, perhaps for longer than a lease lasts.
     os.sync()
     begin = time.monotonic()
     done = subprocess.run(["pgbench", "-i", "-q", "-s", str(scale), *endpoint.connection()], capture_output=True, text=True)
