@@ -159,6 +159,23 @@ fn a_snapshot_arrives_with_every_entry_in_a_piece_of_its_own() {
     });
 }
 
+/// Pieces overtake one another, and the window has room for more of them than the receiver keeps.
+#[test]
+fn a_snapshot_of_many_small_pieces_is_not_slowed_by_their_order() {
+    let mut world = small_snapshots(World::joining(3, Faults::default(), 2));
+    (world.config.snapshot.piece_bytes, world.config.snapshot.window_bytes) = (1, 1 << 20);
+    world.run(async {
+        world.up().await;
+        for number in 0..600 {
+            assert!(matches!(world.put(0, &format!("k{number:03}"), "v", 1_000).await, Some(Ok(()))));
+        }
+        let shuffling = Link { delay_nanos: (30_000, 10_000_000), ..Link::default() };
+        world.network.set_link(world.ids[0], world.ids[1], shuffling);
+        grow(&world, &[1, 2], 2_000).await;
+        assert_equal(&world, &[0, 1]).await;
+    });
+}
+
 #[test]
 fn a_follower_that_was_cut_off_for_long_comes_back_by_a_snapshot() {
     for seed in 0..20 {
