@@ -14,7 +14,7 @@ use crate::driver::Work;
 use crate::record::SnapshotId;
 use crate::store::Inner;
 
-use super::wire::{Ack, Clear, Frame, Piece, put_entry};
+use super::wire::{Ack, Clear, Frame, Piece, WINDOW_PIECES, put_entry};
 use super::{Shipping, SnapshotConfig};
 
 /// Without an acknowledgement of something new for so long, what is under way is sent again.
@@ -117,6 +117,7 @@ impl Sending {
         }
         if self.incarnation != 0
             && self.unacknowledged_bytes < self.config.window_bytes
+            && self.unacknowledged.len() < WINDOW_PIECES
             && self.next.is_some()
         {
             if now < self.pace_nanos {

@@ -11,14 +11,11 @@ use crate::RangeId;
 use crate::record::SnapshotId;
 use crate::store::Inner;
 
-use super::wire::{Ack, Frame, Piece, damaged};
+use super::wire::{Ack, Frame, Piece, WINDOW_PIECES, damaged};
 use super::{TableName, discard, staged_tables};
 
 /// What was begun and is not gone on with for so long is forgotten.
 const FORGET_NANOS: u64 = 120_000_000_000;
-
-/// Pieces that may wait for one that is missing before them.
-const MOST_AHEAD: usize = 64;
 
 /// Snapshots that are being staged, one of each range.
 pub(super) struct Receiving {
@@ -95,7 +92,7 @@ impl Receiving {
             && piece.at >= staging.next
             && !staging.is_complete
         {
-            if piece.is_whole() && (piece.at == staging.next || staging.ahead.len() < MOST_AHEAD) {
+            if piece.is_whole() && piece.at - staging.next < WINDOW_PIECES as u64 {
                 staging.ahead.insert(piece.at, piece);
             }
             while let Some(piece) = staging.ahead.remove(&staging.next) {

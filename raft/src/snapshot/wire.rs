@@ -11,6 +11,10 @@ use crate::record::SnapshotId;
 /// Newest format of frames.
 const FORMAT: u32 = 1;
 
+/// Pieces that are sent and not acknowledged, at most. The receiver keeps so many from the one on that it waits for: so it has room for all
+/// that are under way, in whatever order they come.
+pub(super) const WINDOW_PIECES: usize = 64;
+
 /// A frame: from the sender a question where the receiver stands, or a piece; from the receiver an acknowledgement.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(super) struct Frame {
