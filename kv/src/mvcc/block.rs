@@ -317,6 +317,17 @@ mod tests {
         }
     }
 
+    /// A new leaseholder keeps that of each block which is left.
+    #[test]
+    fn the_last_key_does_not_keep_its_block_in_memory() {
+        let block = Some(pack(&[row(1, Some("value")), row(2, Some("value"))], 1).remove(0).block);
+        let lock = LockValue { format: super::super::BLOCK_FORMAT, block, ..LockValue::default() };
+        let value = Bytes::from(prost::Message::encode_to_vec(&lock));
+        let last = last_key(b"stored", &value).expect("well-formed");
+        assert!(value.is_unique());
+        assert_eq!(last, row(2, None).0);
+    }
+
     #[test]
     fn short_and_large_rows_and_other_tables_are_apart() {
         let other = (Bytes::from_static(b"tabletop"), None);
