@@ -155,9 +155,9 @@ pub fn pack(rows: &[Row], seq: SeqNum) -> Vec<Packed> {
     blocks
 }
 
-/// The last key of a stored block.
+/// The last key of a stored block. It shares no memory with that: who keeps those of all blocks would keep the whole transaction.
 pub fn last_key(stored: &[u8], value: &Bytes) -> Result<Bytes> {
-    Ok(decode_block(stored, value.clone())?.1.last)
+    Ok(Bytes::copy_from_slice(&decode_block(stored, value.clone())?.1.last))
 }
 
 fn decode_block(stored: &[u8], value: Bytes) -> Result<(LockValue, Block)> {
