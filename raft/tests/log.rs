@@ -11,7 +11,7 @@ use cairn_raft::segment::Identity;
 use cairn_raft::{Faults, RangeId};
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, HardState};
-use raft::{GetEntriesContext, Storage};
+use raft::{GetEntriesContext, Storage, StorageError};
 
 const SEGMENT_BYTES: u64 = 48 << 10;
 const IDENTITY: Identity = Identity { cluster: [7; 16], store: 3 };
@@ -340,4 +340,30 @@ fn a_flipped_bit_behind_a_restart_costs_the_last_record_only() {
         Step::Flip { permille: 250, bit: 0 },
     ];
     run(0, &steps).unwrap();
+}
+
+/// raft-rs has each range read all that a follower lacks as soon as that answers.
+#[test]
+fn what_is_read_back_at_once_is_bounded_for_all_ranges_together() {
+    // With an odd seed recovery keeps no payload in memory.
+    let env = sim::Env::new(1);
+    let mut driver = env.block_on(Driver::create(&env));
+    let mut model = Model::default();
+    for range in 1..=12 {
+        let change = Change::Append { range, replaced: 0, sizes: vec![1 << 20] };
+        let (after, mut record) = record_of(&model, &change, 7);
+        env.block_on(driver.append(&model, &after, &mut record)).expect("appended");
+        model = after;
+    }
+    env.crash();
+    let (_driver, recovered) = env.block_on(Driver::recover(&env)).expect("recovered");
+    let mut read = 0;
+    for log in recovered.ranges.values() {
+        match log.entries(1, 2, None, GetEntriesContext::empty(true)) {
+            Ok(entries) => read += entries[0].data.len(),
+            Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable)) => {}
+            Err(error) => panic!("{error}"),
+        }
+    }
+    assert_eq!(read, 8 << 20);
 }

@@ -433,6 +433,24 @@ fn neither_an_idle_range_nor_one_whose_follower_is_away_pins_the_log() {
     }
 }
 
+#[test]
+fn a_follower_gets_more_of_the_log_than_is_read_back_at_once() {
+    let world = World::new(0, Faults::default());
+    world.run(async {
+        let leader = world.up().await;
+        assert!(world.split(leader, &SPLITS).await);
+        write_all(&world, leader, "1", 1_000).await;
+        world.sleep(300).await;
+        world.isolate((leader + 1) % 3);
+        for letter in ["w", "x", "y", "z"] {
+            write_all(&world, leader, &letter.repeat(512 << 10), 1_000).await;
+        }
+        world.network.heal();
+        world.sleep(3_000).await;
+        assert_equal(&world).await;
+    });
+}
+
 /// Its last entry can be neither applied nor dropped, at its leader and at a learner: it outlives its segment, and a crash.
 #[test]
 fn a_range_without_a_quorum_does_not_pin_the_log() {
