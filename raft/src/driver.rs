@@ -618,6 +618,7 @@ impl Core {
         let mut raise_bound = false;
         let (mut points, mut truncations) = (Vec::new(), Truncations::default());
         let now = inner.hlc.reading();
+        self.log.live().read_back.store(0, Ordering::Relaxed);
         for work in work.drain(..) {
             match work {
                 Work::Propose { range, lease, payload, effects, reply } => {

@@ -5,6 +5,7 @@
 //! follower that lags a little asks for. Older ones are read back from their segment.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
@@ -16,6 +17,10 @@ use crate::record::{Item, Items};
 
 /// Payload bytes of applied entries kept in memory.
 const TAIL_BYTES: usize = 256 << 10;
+
+/// Bytes that one batch of the driver reads back for followers, in all ranges together: raft-rs would have each read all that a follower
+/// lacks at once. It asks for the rest when that one answers next, to entries or to a heartbeat.
+const READ_BACK_BYTES: u64 = 8 << 20;
 
 /// The first term of a range.
 pub const FIRST_TERM: u64 = 1;
@@ -262,7 +267,7 @@ impl RangeLog {
     /// Reads an entry back from its segment.
     fn read_back(&self, index: u64) -> Result<Entry, String> {
         let position = self.indexed(index).ok_or("no such entry")?.position;
-        let segment = self.live.read().get(&position.segment).cloned().ok_or("its segment is gone")?;
+        let segment = self.live.files.read().get(&position.segment).cloned().ok_or("its segment is gone")?;
         let mut body = Vec::new();
         segment.read_record(position.offset, &mut body).map_err(|e| e.to_string())?.map_err(|invalid| {
             format!("{}, offset {}: {}", segment.name(), position.offset, invalid.reason)
@@ -382,6 +387,10 @@ impl Storage for RangeLog {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
         let complete = context.can_async();
+        let reads_back = complete && self.indexed(low).is_some_and(|first| first.data.is_none());
+        if reads_back && self.live.read_back.load(Ordering::Relaxed) >= READ_BACK_BYTES {
+            return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
+        }
         let max_size = max_size.into().unwrap_or(u64::MAX);
         let (mut entries, mut size) = (Vec::with_capacity((high - low) as usize), 0u64);
         for index in low..high {
@@ -404,6 +413,9 @@ impl Storage for RangeLog {
                 break;
             }
             entries.push(entry);
+        }
+        if reads_back {
+            self.live.read_back.fetch_add(size, Ordering::Relaxed);
         }
         Ok(entries)
     }

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use cairn_kv::seam::{Disk, Rng};
 use cairn_kv::{Error, Result, Timestamp};
@@ -35,7 +36,16 @@ pub const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 pub const INTERIM_SEGMENT_BYTES: u64 = 4 << 20;
 
 /// The live segments, for those who read entries back.
-pub type LiveSegments = Arc<RwLock<BTreeMap<u64, Segment>>>;
+pub type LiveSegments = Arc<Segments>;
+
+/// What the logs of all ranges share.
+#[derive(Default)]
+pub struct Segments {
+    /// By sequence number.
+    pub(crate) files: RwLock<BTreeMap<u64, Segment>>,
+    /// Bytes of entries that the driver's present batch has read back for followers.
+    pub(crate) read_back: AtomicU64,
+}
 
 /// A place in the log: segment and offset of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,7 +99,7 @@ impl Log {
         let spare = pool.prepare_now(FIRST_SEGMENT_BYTES.min(segment_bytes)).await?;
         let (active, offset) = open_segment(&*disk, spare, header, checkpoint, faults).await?;
         let live = LiveSegments::default();
-        live.write().insert(1, active.clone());
+        live.files.write().insert(1, active.clone());
         Ok(Log { disk, rng, faults, live, pool, active, offset, next_number: 2, failed: false })
     }
 
@@ -105,7 +115,7 @@ impl Log {
         let live = LiveSegments::default();
         let mut replay = Replay::new(Arc::clone(&live));
         let scan = scan(&*disk, faults.accept_torn_tail, &mut |segment, offset, _, body| {
-            live.write().entry(segment.header.sequence).or_insert_with(|| segment.clone());
+            live.files.write().entry(segment.header.sequence).or_insert_with(|| segment.clone());
             replay.record(segment, offset, body, faults.accept_torn_tail, applied)
         })?;
         let Some(scan) = scan else {
@@ -211,7 +221,7 @@ impl Log {
         (self.active, self.offset) =
             open_segment(&*self.disk, spare, header, checkpoint, self.faults).await?;
         self.next_number += 1;
-        self.live.write().insert(header.sequence, self.active.clone());
+        self.live.files.write().insert(header.sequence, self.active.clone());
         self.failed = false;
         Ok(())
     }
@@ -221,14 +231,14 @@ impl Log {
     pub async fn release(&mut self, oldest: u64) -> Result<()> {
         let oldest = oldest.min(self.active.header.sequence);
         loop {
-            let Some(segment) = self.live.read().first_key_value().map(|(_, s)| s.clone()) else {
+            let Some(segment) = self.live.files.read().first_key_value().map(|(_, s)| s.clone()) else {
                 return Ok(());
             };
             if segment.header.sequence >= oldest {
                 return Ok(());
             }
             self.begin_write()?;
-            self.live.write().remove(&segment.header.sequence);
+            self.live.files.write().remove(&segment.header.sequence);
             // One at a time, oldest first, each durable: a crash leaves no hole in the sequence.
             if segment.capacity == self.pool.segment_bytes() && !self.pool.is_full() {
                 let number = self.pool.new_number();

@@ -44,7 +44,7 @@ pub fn replay(disk: &dyn Disk, engine: &dyn Engine, clock: Arc<dyn Clock>) -> Re
     let live = LiveSegments::default();
     let mut replay = Replay::new(Arc::clone(&live));
     let end = scan(disk, false, &mut |segment, offset, _, body| {
-        live.write().entry(segment.header.sequence).or_insert_with(|| segment.clone());
+        live.files.write().entry(segment.header.sequence).or_insert_with(|| segment.clone());
         replay
             .record(segment, offset, body, false, &|range| local.state(range).map_or(0, |state| state.index))
     })?;
