@@ -210,6 +210,43 @@ fn a_key_that_a_foreign_key_has_missed_counts_as_read() {
     });
 }
 
+/// A search for free rows says nothing of those that it leaves out, but its error does.
+#[test]
+fn what_a_search_has_failed_on_counts_as_read() {
+    let cluster = Cluster::new(6, config());
+    cluster.run(async {
+        let [first, leads, other] = lead_apart(&cluster).await;
+        let mut rival = connect(&cluster, first).await;
+        rival.sql("CREATE TABLE u (id int); CREATE INDEX by_v ON t (v, id)").await;
+        for (job, gateway) in [(1, leads), (2, other)] {
+            let mut worker = connect(&cluster, gateway).await;
+            worker.sql("SET enable_seqscan = off").await;
+            let take = |among: &str| {
+                format!("SELECT id FROM t WHERE {among} AND 3 / width = 1 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED")
+            };
+            // Rows are scanned, or an index leads to them.
+            for among in ["id > 0", "v = 0"] {
+                rival.sql(&format!("UPDATE t SET width = 0 WHERE id = {job}")).await;
+                worker.sql("BEGIN; SAVEPOINT s").await;
+                let failed = worker.run(&take(among)).await;
+                assert_eq!(failed.err().map(|error| error.state()), Some(SqlState::DIVISION_BY_ZERO));
+                worker.sql("ROLLBACK TO s").await;
+                rival.sql("BEGIN; SELECT id FROM u; UPDATE t SET width = 3; COMMIT").await;
+                let skewed = worker.run("INSERT INTO u VALUES (1); COMMIT").await;
+                let state = skewed.err().map(|error| error.state());
+                assert_eq!(state, Some(SqlState::SERIALIZATION_FAILURE), "{among}");
+                worker.sql("ROLLBACK").await;
+            }
+
+            // The entry as it was and the row as it is, behind the move to its crew, make an error that no snapshot has.
+            worker.sql("BEGIN; SELECT id FROM u").await;
+            rival.sql(&format!("UPDATE t SET v = 1, width = 0 WHERE id = {job}")).await;
+            assert_eq!(worker.sql(&take("v = 0")).await, [(job + 1).to_string()]);
+            worker.sql("COMMIT").await;
+        }
+    });
+}
+
 /// Behind its first thousand rows a statement neither locks nor reads their keys.
 #[test]
 fn a_key_that_rows_in_bulk_have_met_has_to_stay() {
