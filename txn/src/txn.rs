@@ -251,6 +251,8 @@ pub struct Txn {
     pub(crate) earlier_reads: ReadSet,
     /// What the running statement read.
     pub(crate) reads: ReadSet,
+    /// What searches read: it counts only once one has failed ([`Txn::count_searches`]).
+    pub(crate) searched: ReadSet,
     /// Keys that were referred to, and exist.
     pub(crate) certain: Certain,
     pub(crate) locks: HeldLocks,
@@ -264,7 +266,7 @@ pub struct Txn {
     notes: Vec<Note>,
     /// Scans are remembered whatever the isolation level.
     pub(crate) remembers_looks: bool,
-    /// Reads are not remembered ([`Txn::pass_over`]).
+    /// Reads do not count ([`Txn::pass_over`]).
     passes_over: bool,
     /// Where the first of those was.
     pub(crate) searched_at: Option<Timestamp>,
@@ -309,6 +311,7 @@ impl Txn {
             buffer: WriteBuffer::default(),
             earlier_reads: ReadSet::default(),
             reads: ReadSet::default(),
+            searched: ReadSet::default(),
             certain: Certain::default(),
             locks: HeldLocks::default(),
             prospects: Prospects::default(),
@@ -734,7 +737,7 @@ impl Txn {
     }
 
     /// Whether what is read from now on is only searched for rows to lock by [`Txn::lock_some`]: what is passed over does not
-    /// matter to anybody. So it is not remembered as read, and rows that are just being changed may be missing.
+    /// matter to anybody. So it does not count as read, and rows that are just being changed may be missing.
     /// Returns where the first such read was since this was last called.
     pub fn pass_over(&mut self, passes: bool) -> Option<Timestamp> {
         self.passes_over = passes;
@@ -744,6 +747,23 @@ impl Txn {
     /// Whether that is so.
     pub fn passes_over(&self) -> bool {
         self.passes_over
+    }
+
+    /// A search that began at `since` has failed, which tells of rows that it has not locked: so what searches have read counts as
+    /// read after all. [`TxnError::Retry`]: the snapshot has moved past a change of it, so the failure may be true nowhere.
+    pub async fn count_searches(&mut self, since: Timestamp) -> Result<(), TxnError> {
+        let upto = self.read_ts;
+        let (asking, mut sides) = self.sides();
+        for side in &mut sides {
+            if since < upto && !side.searched.is_empty() {
+                let mut none = ReadSet::default();
+                side.participant.refresh(&asking, [&mut *side.searched, &mut none], (since, upto)).await?;
+            }
+        }
+        for side in sides {
+            side.earlier_reads.append(side.searched);
+        }
+        Ok(())
     }
 
     /// Lets go of an object's lock before the transaction ends; `kept`: it had been locked more strongly, and is locked like
@@ -1063,9 +1083,11 @@ impl Txn {
             }
             side.reads.clear();
             side.earlier_reads.clear();
+            side.searched.clear();
         }
         self.reads.clear();
         self.earlier_reads.clear();
+        self.searched.clear();
         self.around.clear();
         self.take_back(Savepoint::START);
         self.inside = Inside::Nothing;
@@ -1220,6 +1242,11 @@ impl Txn {
     #[inline]
     pub fn remembers_reads(&self) -> bool {
         self.options.isolation == Isolation::Serializable && self.options.as_of.is_none() && !self.passes_over
+    }
+
+    /// Whether they would have to, were they not those of a search.
+    pub(crate) fn remembers_searches(&self) -> bool {
+        self.passes_over && self.options.isolation == Isolation::Serializable && self.options.as_of.is_none()
     }
 
     /// The read timestamp, drawn now where it must be.

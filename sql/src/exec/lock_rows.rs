@@ -5,7 +5,7 @@
 //!
 //! Rows are locked as they are asked for: below LIMIT 1 one is. SKIP LOCKED passes over those that others have, all rows at
 //! hand with one request, and where nothing but the table is read the search is forgotten: it says nothing of the
-//! rows that it leaves out ([`cairn_txn::Txn::lock_some`]).
+//! rows that it leaves out ([`cairn_txn::Txn::lock_some`]), unless it fails on one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -185,6 +185,12 @@ impl LockRows {
         let batch = self.input.next(cx).await;
         self.searched_at = self.searched_at.or(cx.txn.pass_over(false));
         self.read_ts = cx.txn.drawn();
+        if let Some(since) = self.searched_at
+            && batch.as_ref().is_err_and(|error| !error.fields().retryable)
+        {
+            // Who catches the error goes on by what it says.
+            Box::pin(cx.txn.count_searches(since)).await?;
+        }
         batch
     }
 

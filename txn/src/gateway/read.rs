@@ -264,6 +264,9 @@ impl Txn {
             self.reads.add_look(Look { start: start.clone(), end: end.clone(), at, seq });
         } else if self.passes_over() {
             self.searched_at.get_or_insert(self.read_ts);
+            if self.remembers_searches() {
+                self.searched.add_span(start, end);
+            }
         }
         Ok(resume)
     }
@@ -285,6 +288,9 @@ impl Txn {
                 self.reads.add_point(key, hash, found.stamp);
             } else if self.passes_over() {
                 self.searched_at.get_or_insert(self.read_ts);
+                if self.remembers_searches() {
+                    self.searched.add_point(key, hash, found.stamp);
+                }
             }
         }
         Ok(found.exists)
