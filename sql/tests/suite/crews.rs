@@ -416,6 +416,43 @@ fn a_transaction_that_is_declared_read_only_does_not_fail_at_a_further_crew() {
     });
 }
 
+/// Beside steady writers all that it has read has changed whenever it comes to a further crew.
+#[test]
+fn a_long_query_neither_fails_nor_starves_at_a_further_crew() {
+    const QUERY: &str =
+        "SELECT v FROM u UNION ALL SELECT -1 FROM pg_sleep(0.2) UNION ALL SELECT v FROM t WHERE id = 1";
+    let cluster = Cluster::new(9, config());
+    cluster.run(async {
+        let [first, _, other] = lead_apart(&cluster).await;
+        let (mut rival, mut reader) = (connect(&cluster, first).await, connect(&cluster, other).await);
+        rival.sql("CREATE TABLE u (id int PRIMARY KEY, v int); INSERT INTO u VALUES (1, 0)").await;
+        reader.sql(QUERY).await;
+        for (sql, sends, rows) in [
+            (QUERY.to_owned(), false, 3),
+            (QUERY.to_owned(), true, 3),
+            (format!("COPY ({QUERY}) TO STDOUT"), false, 0),
+            (format!("DECLARE held CURSOR WITH HOLD FOR {QUERY}"), false, 0),
+            (format!("BEGIN; DECLARE c CURSOR FOR {QUERY}; FETCH ALL FROM c; COMMIT"), false, 3),
+        ] {
+            let (mut answers, until_ms) = (Texts::sending(sends), cluster.now_ms() + 1_000);
+            let writes = async {
+                while cluster.now_ms() < until_ms {
+                    cluster.sleep_ms(50).await;
+                    rival.sql("UPDATE u SET v = v + 1; UPDATE t SET v = v + 1 WHERE id = 1").await;
+                }
+            };
+            let reads = async {
+                let outcome = reader.0.simple_query(&sql, &mut answers).await;
+                assert_eq!(outcome.err().map(|error| error.state()), None, "{sql}");
+                assert!(cluster.now_ms() < until_ms, "{sql} has waited for the writers to end");
+            };
+            futures_util::join!(writes, reads);
+            assert_eq!(answers.rows.len(), rows, "{sql}");
+            assert_eq!(answers.rows.first(), answers.rows.last(), "{sql}");
+        }
+    });
+}
+
 /// A later statement has locked it, at a snapshot of its own.
 #[test]
 fn a_cursor_takes_no_job_that_was_done_since_it_was_declared() {

@@ -19,6 +19,17 @@ pub struct Answers<R> {
     pub tag: String,
     /// Payloads of notifications.
     pub heard: Vec<String>,
+    /// Each row is sent as it comes, and cannot be taken back then.
+    sends: bool,
+    /// So many were.
+    sent: usize,
+}
+
+impl Texts {
+    /// One that is full with each row, if it `sends`.
+    pub fn sending(sends: bool) -> Texts {
+        Texts { sends, ..Texts::default() }
+    }
 }
 
 /// Rows of bigint columns.
@@ -77,6 +88,9 @@ impl<R: Row> ResultSink for Answers<R> {
         self.rows.len()
     }
     fn rewind(&mut self, mark: usize) -> bool {
+        if mark < self.sent {
+            return false;
+        }
         self.rows.truncate(mark);
         self.tag.clear();
         true
@@ -85,9 +99,12 @@ impl<R: Row> ResultSink for Answers<R> {
         Some(Cow::Owned(format!("{:?} {}", &self.rows[mark..], self.tag).into_bytes()))
     }
     fn is_full(&self) -> bool {
-        false
+        self.sends
     }
     fn flush(&mut self) -> BoxFuture<'_, Result<()>> {
+        if self.sends {
+            self.sent = self.rows.len();
+        }
         Box::pin(async { Ok(()) })
     }
 }
