@@ -10,6 +10,7 @@ use cairn_raft::{Boundary, RangeId};
 use cairn_txn::Db;
 
 use super::describe::text_column;
+use super::plan_cache::Executable;
 use super::{Format, ResultSink, Session};
 use crate::ast::{Execute, Ident, KeysOf, RelocateLease, SplitAt};
 use crate::catalog::TableDesc;
@@ -52,6 +53,24 @@ fn reason(boundary: Boundary) -> &'static str {
 /// Whether this node serves all of a table under the lease that the catalog has, too. New tables lie there.
 pub(super) fn lies_with_catalog_here(db: &Db, table: &TableDesc) -> bool {
     table.indexes.iter().all(|index| db.has_lease_of(&key::index_prefix(index.id), &key::index_end(index.id)))
+}
+
+/// Whether what a plan reads may lie in several crews.
+pub(super) fn may_lie_apart(db: &Db, executable: &Executable) -> bool {
+    let known = db.store().known();
+    if known.captains().len() <= 1 {
+        return false;
+    }
+    let mut captain = None;
+    for index in executable.tables.iter().flat_map(|table| &table.indexes) {
+        for range in known.over(&key::index_prefix(index.id), &key::index_end(index.id)).unwrap_or_default() {
+            if *captain.get_or_insert(range.captain()) != range.captain() {
+                return true;
+            }
+        }
+    }
+    // Partitions are not among its tables.
+    !executable.plan.families.is_empty()
 }
 
 impl Session {

@@ -248,6 +248,10 @@ impl Session {
         let mut tries = 0;
         loop {
             self.ensure_transaction();
+            // A cursor cannot run again, and beside steady writers a query would fail at a further crew each time.
+            if fetch.opens || tries > 0 {
+                self.fix_first_snapshot(compiled.query.as_ref().expect("a query"));
+            }
             let mut has_begun = false;
             let outcome = self.try_query(&mut compiled, prepared, &params, fetch, sink, &mut has_begun).await;
             let error = match outcome {
@@ -588,6 +592,7 @@ impl Session {
                     running.returned += 1;
                     left -= 1;
                     if sink.is_full() {
+                        Box::pin(self.fix_snapshot_to_send(&running.compiled)).await?;
                         sink.flush().await?;
                     }
                 }
@@ -608,6 +613,31 @@ impl Session {
                 None => running.done = true,
             }
         }
+    }
+
+    /// Where a plan that only reads is to draw the transaction's snapshot, that will move at no further crew. One row by itself
+    /// meets none.
+    pub(super) fn fix_first_snapshot(&mut self, executable: &Executable) {
+        if !executable.writes && executable.direct.is_none() {
+            self.txn.as_deref_mut().expect("statements run in transactions").txn.fix_first_snapshot();
+        }
+    }
+
+    /// Rows are about to be sent, after which their query cannot run again. So if it may meet a further crew, its snapshot moves
+    /// now or never; but only where running again is certain to get past a failure of that.
+    async fn fix_snapshot_to_send(&mut self, compiled: &Compiled) -> Result<()> {
+        let executable = compiled.query.as_ref().expect("a query");
+        if let Some(txn) = self.txn.as_deref_mut()
+            && txn.is_untouched()
+            && !txn.options.is_strict
+            && !executable.writes
+            && !executable.calls
+            && super::ranges::may_lie_apart(self.node.db(), executable)
+        {
+            txn.txn.fix_snapshot().await?;
+            self.check_unlocked()?;
+        }
+        Ok(())
     }
 
     /// Sequence values that a statement wanted and did not find; it runs anew, for the `tries`th time. How

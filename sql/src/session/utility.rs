@@ -914,6 +914,8 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<u64> {
         let executable = Executable::new(plan)?;
+        // It does not run again.
+        self.fix_first_snapshot(&executable);
         let version = self.derived().version;
         if !self.lock_tables(&executable, version, true).await? {
             return Err(SqlError::new(
