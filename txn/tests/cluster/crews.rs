@@ -355,6 +355,18 @@ fn of_two_that_wait_for_one_another_at_two_leaseholders_the_younger_fails() {
         let cluster = Cluster::new(seed, DbConfig::default());
         cluster.run(async {
             lead_apart(&cluster).await;
+            // However many others there are to ask, and not next door.
+            if seed == 0 {
+                for crew in 0..24 {
+                    cluster.split_apart(&bytes(&format!("u{crew:02}")), crew % NODES).await;
+                }
+                for (from, to) in (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to))) {
+                    if from != to {
+                        cluster.network.set_link(id(from), id(to), delayed(3));
+                    }
+                }
+                cluster.sleep_ms(1_000).await;
+            }
             let locks = async |session: u64, first: &str, second: &str| {
                 let db = cluster.db((seed + session) as usize % NODES).expect("it runs");
                 let mut txn = db.begin(TxnOptions { session, ..TxnOptions::default() });

@@ -370,6 +370,22 @@ fn a_crew_without_a_quorum_stops_nobody_who_does_not_touch_it() {
             let most = if isolation == Isolation::Serializable { 50 } else { 150 };
             assert!(took <= most, "{node}, {isolation:?}: {took} ms");
         }
+        // Nor does it hide a circle among the others.
+        let locks = async |session: u64, first: &str, second: &str| {
+            let mut txn =
+                cluster.db(0).expect("it runs").begin(TxnOptions { session, ..TxnOptions::default() });
+            txn.lock_row(first.as_bytes(), LockStrength::Exclusive).await.expect("free");
+            cluster.sleep_ms(10).await;
+            let outcome = txn.lock_row(second.as_bytes(), LockStrength::Exclusive).await;
+            txn.rollback().await;
+            outcome
+        };
+        let (older, younger) = tokio::select! {
+            biased;
+            outcomes = async { futures_util::join!(locks(1, "a", "t"), locks(2, "t", "a")) } => outcomes,
+            () = cluster.sleep_ms(500) => panic!("they wait for ever"),
+        };
+        assert!(older.is_ok() && matches!(younger, Err(TxnError::Deadlock { .. })), "{older:?}, {younger:?}");
         let lost = at(&cluster, 0, |db| get_all(db, Isolation::RepeatableRead, &["a", "k"])).await;
         assert!(matches!(lost, Err(TxnError::Unavailable(_))), "{lost:?}");
     });
