@@ -10,6 +10,7 @@ use cairn_kv::effects::Load;
 use cairn_kv::seam::BoxFuture;
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Boundary, RangeId, Store};
+use futures_util::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::mpsc;
@@ -634,7 +635,9 @@ impl Db {
 
     /// All locks in memory, held or waited for, wherever the leaseholder is.
     pub async fn all_locks(&self, cancel: &CancelToken) -> Result<Vec<LockEntry>, TxnError> {
-        let mut tables = self.lock_tables(cancel).await?.into_iter();
+        let crews = self.crews();
+        let mut tables =
+            try_join_all(crews.iter().map(|crew| self.lock_table(crew, cancel))).await?.into_iter();
         let mut all = tables.next().unwrap_or_default();
         if self.is_apart() {
             // Who has a strong lock anywhere has it at the first crew.
@@ -644,15 +647,6 @@ impl Db {
             all.sort_by(|a, b| (&a.key, !a.granted).cmp(&(&b.key, !b.granted)));
         }
         Ok(all)
-    }
-
-    /// The same of each crew by itself, the first one first.
-    pub(crate) async fn lock_tables(&self, cancel: &CancelToken) -> Result<Vec<Vec<LockEntry>>, TxnError> {
-        let mut tables = Vec::new();
-        for crew in self.crews() {
-            tables.push(self.lock_table(&crew, cancel).await?);
-        }
-        Ok(tables)
     }
 
     /// The same of one crew.

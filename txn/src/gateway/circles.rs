@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use crate::leaseholder::lock_table::LockEntry;
 use crate::wire::NodeId;
 use crate::{CancelToken, Cycle, Db, TxnError, TxnOptions};
@@ -15,6 +17,9 @@ use crate::{CancelToken, Cycle, Db, TxnError, TxnOptions};
 /// For so long nobody looks, and between two looks at most.
 const FIRST_LOOK: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// The first look waits twice [`FIRST_LOOK`] for answers, and each further one twice as long, up to this.
+const LONGEST_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Who has found a circle leaves so much time to each younger one in it.
 const TURN: Duration = Duration::from_millis(40);
@@ -44,20 +49,29 @@ pub(crate) async fn unless_in_circle<T>(
 
 /// Completes when a session has to break a circle; tells of that.
 async fn find_own(db: &Db, own: Session) -> Cycle {
-    let mut pause = FIRST_LOOK;
+    let mut patience = FIRST_LOOK;
     loop {
-        db.store().env().runtime.sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
-        let Some(circle) = look(db, own).await else { continue };
+        db.store().env().runtime.sleep(patience.min(LONGEST_PAUSE)).await;
+        patience = (patience * 2).min(LONGEST_PATIENCE);
+        let Some(circle) = look(db, own, patience).await else { continue };
         db.store().env().runtime.sleep(TURN * circle.younger_than(own)).await;
-        if look(db, own).await.is_some_and(|again| again == circle) {
+        if look(db, own, patience).await.is_some_and(|again| again == circle) {
             return circle.tell();
         }
     }
 }
 
-async fn look(db: &Db, own: Session) -> Option<Circle> {
-    let tables = db.lock_tables(&CancelToken::default()).await.ok()?;
+/// Asks all crews at once. One that does not answer in time is left out: it must not hide a circle among the others.
+async fn look(db: &Db, own: Session, patience: Duration) -> Option<Circle> {
+    let (crews, cancel) = (db.crews(), &CancelToken::default());
+    let asked = crews.iter().map(|crew| async move {
+        tokio::select! {
+            biased;
+            table = db.lock_table(crew, cancel) => table.ok(),
+            () = db.store().env().runtime.sleep(patience) => None,
+        }
+    });
+    let tables: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
     Circle::through(own, &tables)
 }
 
