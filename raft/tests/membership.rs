@@ -176,6 +176,28 @@ fn a_snapshot_of_many_small_pieces_is_not_slowed_by_their_order() {
     });
 }
 
+/// A store sends one at a time, and raft-rs asks for it with each entry that is proposed.
+#[test]
+fn a_receiver_that_is_gone_does_not_keep_snapshots_from_others() {
+    let mut world = small_snapshots(World::joining(3, Faults::default(), 3));
+    world.config.snapshot.bytes_per_second = 20_000;
+    world.run(async {
+        world.up().await;
+        fill(&world, 0, 100).await;
+        let store = world.store(0).expect("it runs");
+        store.add_learner(FIRST_RANGE, 2).await.expect("it leads");
+        while store.stats().shipped_bytes == 0 {
+            world.sleep(1).await;
+        }
+        world.isolate(1);
+        // Its snapshot is given up meanwhile.
+        world.sleep(21_000).await;
+        world.write(0, "1").await;
+        grow(&world, &[1, 3], 5_000).await;
+        assert_equal(&world, &[0, 2]).await;
+    });
+}
+
 #[test]
 fn a_follower_that_was_cut_off_for_long_comes_back_by_a_snapshot() {
     for seed in 0..20 {
