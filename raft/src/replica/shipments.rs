@@ -36,7 +36,7 @@ impl Drop for Shipment {
 }
 
 impl Replica {
-    /// Followers to which a snapshot is to be sent.
+    /// Followers to which a snapshot is to be sent. Each is named again only when it has answered again.
     pub(crate) fn takes_wanted_snapshots(&mut self) -> Vec<(u64, NodeId)> {
         let mut wanted = Vec::new();
         for replica in self.raw.store().take_wanted_snapshots() {
@@ -46,6 +46,8 @@ impl Replica {
                 continue;
             };
             let Some(progress) = self.raw.raft.mut_prs().get_mut(replica) else { continue };
+            // Or raft-rs would ask with each proposal, also for one that has died since: it would keep all others waiting.
+            progress.recent_active = false;
             if progress.matched > 0 && progress.matched >= truncated {
                 // A request from before it had something.
                 progress.pending_request_snapshot = raft::INVALID_INDEX;
@@ -83,6 +85,7 @@ impl Replica {
         }
         self.raw.store().set_staged(replica, Some(snapshot));
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(replica) {
+            progress.recent_active = true;
             progress.resume();
             self.raw.raft.send_append(replica);
         }
