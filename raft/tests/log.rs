@@ -367,3 +367,23 @@ fn what_is_read_back_at_once_is_bounded_for_all_ranges_together() {
     }
     assert_eq!(read, 8 << 20);
 }
+
+/// A record is read as a whole, with what other ranges have in it.
+#[test]
+fn small_entries_in_large_records_count_for_what_is_read() {
+    // With an odd seed recovery keeps no payload in memory.
+    let env = sim::Env::new(1);
+    let mut driver = env.block_on(Driver::create(&env));
+    let mut model = Model::default();
+    for _ in 0..12 {
+        let (after, mut record) = record_of(&model, &Change::Both { size: 1 << 20 }, 7);
+        env.block_on(driver.append(&model, &after, &mut record)).expect("appended");
+        model = after;
+    }
+    env.crash();
+    let (_driver, recovered) = env.block_on(Driver::recover(&env)).expect("recovered");
+    let entries =
+        recovered.ranges[&2].entries(1, 25, None, GetEntriesContext::empty(true)).expect("readable");
+    let found: Vec<_> = entries.into_iter().map(|entry| (entry.term, entry.data)).collect();
+    assert_eq!(found, model.ranges[&2].entries[..16], "eight records, each read once");
+}
