@@ -13,13 +13,13 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::RangeId;
 use crate::log::{LiveSegments, Position};
-use crate::record::{Item, Items};
+use crate::record::{BLOCK, Item, Items};
 
 /// Payload bytes of applied entries kept in memory.
 const TAIL_BYTES: usize = 256 << 10;
 
-/// Bytes that one batch of the driver reads back for followers, in all ranges together: raft-rs would have each read all that a follower
-/// lacks at once. It asks for the rest when that one answers next, to entries or to a heartbeat.
+/// Bytes of records that one batch of the driver reads back for followers, in all ranges together: raft-rs would have each read all that a
+/// follower lacks at once. It asks for the rest when that one answers next, to entries or to a heartbeat.
 const READ_BACK_BYTES: u64 = 8 << 20;
 
 /// The first term of a range.
@@ -264,23 +264,31 @@ impl RangeLog {
         }
     }
 
-    /// Reads an entry back from its segment.
-    fn read_back(&self, index: u64) -> Result<Entry, String> {
+    /// Reads an entry back from its segment, and those that follow it in its record: that is read as a whole.
+    fn read_back(&self, index: u64) -> Result<VecDeque<Entry>, String> {
         let position = self.indexed(index).ok_or("no such entry")?.position;
         let segment = self.live.files.read().get(&position.segment).cloned().ok_or("its segment is gone")?;
         let mut body = Vec::new();
         segment.read_record(position.offset, &mut body).map_err(|e| e.to_string())?.map_err(|invalid| {
             format!("{}, offset {}: {}", segment.name(), position.offset, invalid.reason)
         })?;
+        self.live.read_back.fetch_add(BLOCK.max(body.len() as u64), Ordering::Relaxed);
+        let mut entries = VecDeque::new();
         for item in Items::new(&body) {
-            if let Item::Entry { range, index: i, term, entry_type, data, context } = item?
-                && (range, i) == (self.range, index)
+            let next = index + entries.len() as u64;
+            // Later records may have replaced some.
+            if let Item::Entry { range, index, term, entry_type, data, context } = item?
+                && (range, index) == (self.range, next)
+                && self.indexed(index).is_some_and(|indexed| indexed.position == position)
             {
                 let (data, context) = (data.to_vec(), context.to_vec());
-                return Ok(Entry { entry_type, term, index, data, context, sync_log: false });
+                entries.push_back(Entry { entry_type, term, index, data, context, sync_log: false });
             }
         }
-        Err("its record does not contain it".into())
+        if entries.is_empty() {
+            return Err("its record does not contain it".into());
+        }
+        Ok(entries)
     }
 
     // Recovery. Errors say what is wrong with the record that the item stands in.
@@ -387,10 +395,7 @@ impl Storage for RangeLog {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
         let complete = context.can_async();
-        let reads_back = complete && self.indexed(low).is_some_and(|first| first.data.is_none());
-        if reads_back && self.live.read_back.load(Ordering::Relaxed) >= READ_BACK_BYTES {
-            return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
-        }
+        let mut read: VecDeque<Entry> = VecDeque::new();
         let max_size = max_size.into().unwrap_or(u64::MAX);
         let (mut entries, mut size) = (Vec::with_capacity((high - low) as usize), 0u64);
         for index in low..high {
@@ -401,10 +406,19 @@ impl Storage for RangeLog {
                 match &indexed.data {
                     Some(data) => entry.data = data.clone(),
                     None => {
-                        entry = self.read_back(index).map_err(|reason| {
-                            let what = format!("entry {index} of range {}: {reason}", self.range);
-                            raft::Error::Store(StorageError::Other(what.into()))
-                        })?
+                        if read.front().is_none_or(|next| next.index != index) {
+                            if complete && self.live.read_back.load(Ordering::Relaxed) >= READ_BACK_BYTES {
+                                if entries.is_empty() {
+                                    return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
+                                }
+                                break;
+                            }
+                            read = self.read_back(index).map_err(|reason| {
+                                let what = format!("entry {index} of range {}: {reason}", self.range);
+                                raft::Error::Store(StorageError::Other(what.into()))
+                            })?;
+                        }
+                        entry = read.pop_front().expect("it is the first that was read");
                     }
                 }
             }
@@ -413,9 +427,6 @@ impl Storage for RangeLog {
                 break;
             }
             entries.push(entry);
-        }
-        if reads_back {
-            self.live.read_back.fetch_add(size, Ordering::Relaxed);
         }
         Ok(entries)
     }

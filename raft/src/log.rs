@@ -43,7 +43,7 @@ pub type LiveSegments = Arc<Segments>;
 pub struct Segments {
     /// By sequence number.
     pub(crate) files: RwLock<BTreeMap<u64, Segment>>,
-    /// Bytes of entries that the driver's present batch has read back for followers.
+    /// Bytes of records that the driver's present batch has read back for followers.
     pub(crate) read_back: AtomicU64,
 }
 
