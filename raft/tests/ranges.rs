@@ -1015,6 +1015,38 @@ fn a_merge_under_load_loses_nothing() {
     }
 }
 
+/// The second snapshot comes while the first one is flushed, and nothing is written afterwards that would make another flush due.
+#[test]
+fn an_idle_store_merges_ranges_that_came_by_snapshots() {
+    let mut world = World::new(0, Faults::default());
+    world.config.log_bytes_for_followers = 2 << 10;
+    world.run(async {
+        let leader = world.up().await;
+        assert!(world.split(leader, &["k"]).await);
+        world.sleep(300).await;
+        let (store, off) = (world.store(leader).expect("it runs"), (leader + 1) % 3);
+        world.store(off).expect("it runs").flush().await.expect("flushes");
+        world.isolate(off);
+        for number in 0..25 {
+            write_all(&world, leader, &number.to_string(), 1_000).await;
+        }
+        store.flush().await.expect("flushes");
+        world.stalls[off].flushes.shut();
+        world.network.heal();
+        world.sleep(3_000).await;
+        world.stalls[off].flushes.open();
+        world.sleep(500).await;
+        store.cede(FIRST_RANGE, world.ids[off]).await.expect("it has caught up");
+        assert_eq!(world.replaced(leader, 1_000).await, off);
+        let begun = world.now_ms();
+        while !world.merge(off, "k").await {
+            assert!(world.now_ms() - begun < 2_000, "the merge is refused for good");
+            world.sleep(100).await;
+        }
+        assert_equal(&world).await;
+    });
+}
+
 /// A store that was away while ranges were merged gets a snapshot of the whole, and crashes meanwhile.
 #[test]
 fn a_store_that_missed_merges_gets_the_whole() {
