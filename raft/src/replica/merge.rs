@@ -284,6 +284,8 @@ impl Core {
                 return Err(format!("lease {} is not in force here", lease.sequence));
             }
             if [left, right].iter().any(|range| self.markers.contains_key(range)) {
+                // Where nothing is written none would come.
+                inner.flush_in_background();
                 return Err(format!("range {left} or {right} has a snapshot that is not flushed"));
             }
             first.may_merge(is_supported(inner, first, now))?;
