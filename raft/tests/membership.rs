@@ -198,6 +198,32 @@ fn a_receiver_that_is_gone_does_not_keep_snapshots_from_others() {
     });
 }
 
+/// The window takes longer to pass than its sender waits for news: what is sent again must not be taken for a further loss.
+#[test]
+fn a_snapshot_over_a_slow_link_is_not_choked_by_what_is_sent_again() {
+    let mut world = small_snapshots(World::joining(3, Faults::default(), 2));
+    let snapshot = &mut world.config.snapshot;
+    (snapshot.piece_bytes, snapshot.table_bytes, snapshot.window_bytes) = (8 << 10, 256 << 10, 256 << 10);
+    world.run(async {
+        world.up().await;
+        let value = "x".repeat(8 << 10);
+        for number in 0..250 {
+            assert!(matches!(world.put(0, &format!("k{number:03}"), &value, 1_000).await, Some(Ok(()))));
+        }
+        // All takes four seconds.
+        let (from, to) = (world.ids[0], world.ids[1]);
+        world.network.set_link(from, to, Link { nanos_per_byte: 2_000, ..Link::default() });
+        let stalls = async {
+            world.sleep(500).await;
+            world.cut(1, 0);
+            world.sleep(300).await;
+            world.network.set_link(to, from, Link::default());
+        };
+        futures_util::join!(grow(&world, &[1, 2], 7_000), stalls);
+        assert_equal(&world, &[0, 1]).await;
+    });
+}
+
 #[test]
 fn a_follower_that_was_cut_off_for_long_comes_back_by_a_snapshot() {
     for seed in 0..20 {

@@ -1298,7 +1298,7 @@ fn what_is_closed_in_ranges_together_is_in_each_replica_that_says_so() {
             world.sleep(500).await;
             let (store, slow) = (world.store(leader).expect("it runs"), (leader + 1) % 3);
             let delay_nanos = (30_000, 40_000_000);
-            let link = Link { lost_per_mille: 400, repeated_per_mille: 100, delay_nanos, cut: false };
+            let link = Link { lost_per_mille: 400, repeated_per_mille: 100, delay_nanos, ..Link::default() };
             world.network.set_link(world.ids[leader], world.ids[slow], link);
             let mut written = std::collections::BTreeMap::new();
             for round in 0..300 {

@@ -369,8 +369,12 @@ impl SimRuntime {
 
     /// A timer that fires `nanos` of virtual time from now; never, once the incarnation is over.
     pub fn timer(&self, nanos: u64) -> Timer {
-        let deadline = self.executor.shared.clock.now_nanos().saturating_add(nanos);
-        Timer { runtime: self.clone(), deadline, entry: None }
+        Timer { runtime: self.clone(), deadline: self.now_nanos().saturating_add(nanos), entry: None }
+    }
+
+    /// The time that timers go by.
+    pub(super) fn now_nanos(&self) -> u64 {
+        self.executor.shared.clock.now_nanos()
     }
 }
 

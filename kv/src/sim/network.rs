@@ -26,11 +26,19 @@ pub struct Link {
     pub repeated_per_mille: u64,
     /// Least and greatest delay, nanoseconds. Frames overtake one another within it.
     pub delay_nanos: (u64, u64),
+    /// What sending takes. Frames of one channel queue up for it; zero: none waits.
+    pub nanos_per_byte: u64,
 }
 
 impl Default for Link {
     fn default() -> Link {
-        Link { cut: false, lost_per_mille: 0, repeated_per_mille: 0, delay_nanos: (30_000, 300_000) }
+        Link {
+            cut: false,
+            lost_per_mille: 0,
+            repeated_per_mille: 0,
+            delay_nanos: (30_000, 300_000),
+            nanos_per_byte: 0,
+        }
     }
 }
 
@@ -52,6 +60,8 @@ struct Shared {
 struct State {
     links: BTreeMap<(NodeId, NodeId), Link>,
     inboxes: BTreeMap<(NodeId, Channel), Inbox>,
+    /// When all that is queued up for a slow link will have been sent.
+    sent_nanos: BTreeMap<(NodeId, NodeId, Channel), u64>,
 }
 
 struct Inbox {
@@ -104,6 +114,17 @@ impl SimNetwork {
 }
 
 impl Shared {
+    /// In how many nanoseconds a frame will have been sent that takes `nanos` by itself.
+    fn queue(&self, way: (NodeId, NodeId, Channel), nanos: u64) -> u64 {
+        if nanos == 0 {
+            return 0;
+        }
+        let (now, mut state) = (self.runtime.now_nanos(), self.state.lock());
+        let sent = state.sent_nanos.entry(way).or_default();
+        *sent = now.max(*sent) + nanos;
+        *sent - now
+    }
+
     fn deliver(&self, from: NodeId, to: NodeId, channel: Channel, frame: Bytes) {
         let waker = {
             let mut state = self.state.lock();
@@ -140,8 +161,10 @@ impl Transport for Endpoint {
         shared.trace.event("send", &[from, to, channel as u64, hash_bytes(&frame), copies], || {
             format!("{from} → {to} {channel:?}, {} bytes, {copies} copies", frame.len())
         });
+        let queued = shared.queue((from, to, channel), frame.len() as u64 * link.nanos_per_byte);
         for _ in 0..copies {
-            let timer = shared.runtime.timer(shared.rng.between(link.delay_nanos.0, link.delay_nanos.1));
+            let timer =
+                shared.runtime.timer(queued + shared.rng.between(link.delay_nanos.0, link.delay_nanos.1));
             let (shared, frame) = (Arc::clone(shared), frame.clone());
             let delivery = async move {
                 timer.await;

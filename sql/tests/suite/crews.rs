@@ -580,7 +580,8 @@ fn misfortune(seed: u64, faults: Faults) -> Met {
                 }
                 2 => {
                     let delay_nanos = (10_000, 10_000_000);
-                    let link = Link { lost_per_mille: 50, repeated_per_mille: 200, delay_nanos, cut: false };
+                    let link =
+                        Link { lost_per_mille: 50, repeated_per_mille: 200, delay_nanos, ..Link::default() };
                     cluster.network.set_link(id(one), id(other), link);
                 }
                 3 | 4 => cluster.network.heal(),

@@ -679,10 +679,10 @@ impl Run<'_> {
             Misfortune::CutTo(other) => self.cut(node, other),
             Misfortune::Flaky { to, lost, repeated, delay_ms } => {
                 let link = Link {
-                    cut: false,
                     lost_per_mille: lost,
                     repeated_per_mille: repeated,
                     delay_nanos: (10_000, delay_ms * 1_000_000),
+                    ..Link::default()
                 };
                 world.network.set_link(world.id(node), world.id(to), link);
             }
