@@ -17,7 +17,7 @@ use crate::store::Inner;
 use super::wire::{Ack, Clear, Frame, Piece, WINDOW_PIECES, put_entry};
 use super::{Shipping, SnapshotConfig};
 
-/// Without an acknowledgement of something new for so long, what is under way is sent again.
+/// Without an acknowledgement for so long, what is under way is sent again.
 const RESEND: Duration = Duration::from_millis(250);
 
 /// Without a word of the receiver for so long, the snapshot is given up.
@@ -139,7 +139,8 @@ impl Sending {
         if from != self.shipping.store || id != self.shipping.id {
             return;
         }
-        self.heard_nanos = Some(now);
+        // Also of what it had already: on a slow link the copies of a window take longer than [`RESEND`], and would bring on more.
+        (self.heard_nanos, self.moved_nanos) = (Some(now), Some(now));
         if ack.refused || ack.staged {
             self.outcome = Some(ack.staged && !ack.refused);
             return;
@@ -149,7 +150,6 @@ impl Sending {
         }
         while let Some((_, frame)) = self.unacknowledged.pop_front_if(|(at, _)| *at < ack.next) {
             self.unacknowledged_bytes -= frame.len();
-            self.moved_nanos = Some(now);
         }
         while self.positions.pop_front_if(|position| position.at < ack.durable).is_some() {}
         if ack.incarnation > self.incarnation {
