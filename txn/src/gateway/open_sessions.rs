@@ -112,17 +112,7 @@ impl SentStep {
                 Some(Body::Prepare(_) | Body::Settle(_) | Body::Decide(_)) => true,
                 _ => false,
             },
-            is_last: matches!(
-                &request.body,
-                Some(
-                    Body::Commit(_)
-                        | Body::CommitIntents(_)
-                        | Body::Decide(_)
-                        | Body::End(_)
-                        | Body::CollectGarbage(_)
-                        | Body::Load(_)
-                )
-            ),
+            is_last: request.body.as_ref().is_some_and(Body::is_last),
             is_commit: matches!(&request.body, Some(Body::Commit(_))),
         }
     }

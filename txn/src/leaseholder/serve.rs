@@ -460,15 +460,7 @@ impl Leaseholder {
                 return self.without_session(gateway, txn, &body).await;
             }
         };
-        let is_last = matches!(
-            body,
-            Body::Commit(_)
-                | Body::CommitIntents(_)
-                | Body::Decide(_)
-                | Body::End(_)
-                | Body::CollectGarbage(_)
-                | Body::Load(_)
-        );
+        let is_last = body.is_last();
         if !matches!(body, Body::Settle(_) | Body::Decide(_) | Body::End(_)) {
             // The transaction goes on otherwise.
             self.give_up_prepared(&mut kept);

@@ -231,6 +231,21 @@ pub enum Body {
     DrawOver(Spans),
 }
 
+impl Body {
+    /// Whether it is the last step of its session.
+    pub(crate) fn is_last(&self) -> bool {
+        matches!(
+            self,
+            Body::Commit(_)
+                | Body::CommitIntents(_)
+                | Body::Decide(_)
+                | Body::End(_)
+                | Body::CollectGarbage(_)
+                | Body::Load(_)
+        )
+    }
+}
+
 /// See [`Body::DrawOver`].
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Spans {
