@@ -456,7 +456,10 @@ impl Db {
         let others_upto = if others { self.now().await? } else { Timestamp::ZERO };
         for (captain, load) in self.load_by_crew(Load { ts: 0, entries })? {
             match self.crew(captain).target() {
-                Target::Local(leaseholder) => leaseholder.load(load, others_upto, at).await?,
+                Target::Local(leaseholder) => {
+                    leaseholder.check_load(&load)?;
+                    leaseholder.load(load, others_upto, at).await?;
+                }
                 Target::Remote(_) if at.is_some() => return Err(changed_leaseholder()),
                 Target::Remote(link) => {
                     let body = Body::Load(LoadEntries { load, others_upto: others_upto.0 });
@@ -471,6 +474,15 @@ impl Db {
     fn load_by_crew(&self, load: Load) -> Result<Vec<(RangeId, Load)>, TxnError> {
         if !self.is_apart() {
             return Ok(vec![(FIRST_RANGE, load)]);
+        }
+        let (mut captain, mut is_of_one) = (None, true);
+        load.for_each(|key, _| {
+            let own = self.captain_of(key);
+            is_of_one &= *captain.get_or_insert(own) == own;
+            Ok(())
+        })?;
+        if let Some(captain) = captain.filter(|_| is_of_one) {
+            return Ok(vec![(captain, load)]);
         }
         let mut by_crew: BTreeMap<RangeId, Vec<u8>> = BTreeMap::new();
         load.for_each(|key, value| {

@@ -5,6 +5,7 @@
 //! of ranges may be late ([`crate::survey`]). So may this node's own.
 
 use bytes::Bytes;
+use cairn_kv::effects::Load;
 use cairn_kv::version::in_span;
 use cairn_raft::{RangeId, Ranges};
 
@@ -53,6 +54,16 @@ impl Keys {
         writes.iter().all(|write| self.have(&write.key))
     }
 
+    fn have_load(&self, load: &Load) -> bool {
+        let mut have = true;
+        // What is malformed is refused as that.
+        let _ = load.for_each(|key, _| {
+            have &= self.have(key);
+            Ok(())
+        });
+        have
+    }
+
     /// Whether all that is asked for is theirs.
     pub fn are_asked_for(&self, body: &Body) -> bool {
         let span = |Span { start, end }: &Span| self.have_span(start, end);
@@ -83,15 +94,7 @@ impl Keys {
             Body::Warn(warn) => span(&warn.span),
             Body::DrawOver(over) => over.spans.iter().all(span),
             Body::CollectGarbage(collect) => collect.spans.iter().all(span),
-            Body::Load(entries) => {
-                let mut have = true;
-                // What is malformed is refused as that.
-                let _ = entries.load.for_each(|key, _| {
-                    have &= self.have(key);
-                    Ok(())
-                });
-                have
-            }
+            Body::Load(entries) => self.have_load(&entries.load),
             _ => true,
         }
     }
@@ -118,6 +121,12 @@ impl Leaseholder {
     /// The same for all keys of `[start, end)`.
     pub fn check_span(&self, start: &[u8], end: &[u8]) -> Result<(), TxnError> {
         if self.has_span(start, end) { Ok(()) } else { Err(changed_leaseholder()) }
+    }
+
+    /// The same for all keys of a load.
+    pub fn check_load(&self, load: &Load) -> Result<(), TxnError> {
+        let are_own = self.keys.as_ref().is_none_or(|keys| keys.have_load(load));
+        if are_own { Ok(()) } else { Err(changed_leaseholder()) }
     }
 
     /// What of `[start, end)` is its own.

@@ -14,7 +14,6 @@ use cairn_kv::engine::{Ascending, Cf, SharedEngine};
 use cairn_kv::{seam, version};
 
 use super::Leaseholder;
-use super::commit::changed_leaseholder;
 use super::last_write::PART_LEN;
 use super::propose::no_timestamp;
 use crate::{CancelToken, TxnError};
@@ -33,7 +32,7 @@ impl Drop for Prepared {
 
 impl Leaseholder {
     /// Loads entries by one command, as versions of `at`, or of now. Others may have been loaded up to `others_upto`, unless that is zero: none of
-    /// the keys may be among them ([`TxnError::Exists`] names one that is).
+    /// the keys may be among them ([`TxnError::Exists`] names one that is). The caller has seen that they are its own.
     pub async fn load(
         self: &Arc<Leaseholder>,
         mut load: Load,
@@ -42,9 +41,7 @@ impl Leaseholder {
     ) -> Result<(), TxnError> {
         // The first key of each table or index, and the last of all.
         let (mut firsts, mut last) = (Vec::<Bytes>::new(), Vec::new());
-        let mut are_own = true;
         load.for_each(|key, _| {
-            are_own &= self.has_key(key);
             if firsts.last().is_none_or(|first| first.get(..PART_LEN) != key.get(..PART_LEN)) {
                 firsts.push(Bytes::copy_from_slice(key));
             }
@@ -53,9 +50,6 @@ impl Leaseholder {
             Ok(())
         })?;
         let [first, ..] = &firsts[..] else { return Ok(()) };
-        if !are_own {
-            return Err(changed_leaseholder());
-        }
         self.make_room().await?;
         let lease = self.lease()?;
         if !others_upto.is_zero() {
