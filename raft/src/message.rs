@@ -133,7 +133,8 @@ impl RangeMessage {
 
     /// raft-rs's message.
     pub fn message(&self) -> Result<eraftpb::Message> {
-        eraftpb::Message::decode(&self.raft[..])
+        // Out of a slice each entry would be copied twice.
+        eraftpb::Message::decode(self.raft.clone())
             .map_err(|e| Error::Corruption(format!("undecodable Raft message of range {}: {e}", self.range)))
     }
 }

@@ -117,7 +117,8 @@ impl RecordWriter {
 
     /// Adds a log entry.
     pub fn entry(&mut self, range: RangeId, entry: &Entry) {
-        self.buf.reserve(48 + entry.data.len() + entry.context.len());
+        // With the padding, for which a large entry would else be moved.
+        self.buf.reserve(48 + entry.data.len() + entry.context.len() + BLOCK as usize);
         self.buf.push(ITEM_ENTRY);
         self.varint(range);
         self.varint(entry.index);
