@@ -98,8 +98,8 @@ struct UnderWay {
 pub struct Filling {
     node: Arc<SqlNode>,
     building: Vec<Arc<Building>>,
-    /// What is being written while more rows come.
-    under_way: Option<Loading>,
+    /// What is being written while more rows come, oldest first.
+    under_way: VecDeque<Loading>,
     /// Something was.
     has_loaded: bool,
 }
@@ -118,7 +118,7 @@ impl Filling {
         let unmarked: Vec<Oid> = ids.iter().copied().filter(|id| !is_marked(id)).collect();
         begin_building(node, txn, changes, &unmarked).await?;
         let building = changes.building.iter().filter(|mark| ids.contains(&mark.index())).cloned().collect();
-        Ok(Filling { node: node.clone(), building, under_way: None, has_loaded: false })
+        Ok(Filling { node: node.clone(), building, under_way: VecDeque::new(), has_loaded: false })
     }
 
     /// Writes new entries with distinct keys; the transaction sees them after [`Filling::settle`]. Where some `may_exist`,
@@ -148,16 +148,24 @@ impl Filling {
         while let Some(part) =
             rest.pack(CHUNK_BYTES).expect("the caller has looked for a key that is there twice")
         {
-            self.settle().await?;
-            self.under_way = Some(load(&self.node, self.building.clone(), part, may_exist, Some(at)));
+            self.settle_to(UNDER_WAY - 1).await?;
+            self.under_way.push_back(load(&self.node, self.building.clone(), part, may_exist, Some(at)));
         }
         if may_exist { self.settle().await } else { Ok(()) }
     }
 
     /// Waits for what is being written.
     pub async fn settle(&mut self) -> std::result::Result<(), TxnError> {
-        let Some(outcome) = self.under_way.take() else { return Ok(()) };
-        outcome.await.unwrap_or_else(|_| Err(TxnError::Unavailable("the node is stopping".into())))
+        self.settle_to(0).await
+    }
+
+    /// Waits until no more than so many chunks are being written.
+    async fn settle_to(&mut self, most: usize) -> std::result::Result<(), TxnError> {
+        while self.under_way.len() > most {
+            let outcome = self.under_way.pop_front().expect("there are more than none");
+            outcome.await.unwrap_or_else(|_| Err(TxnError::Unavailable("the node is stopping".into())))?;
+        }
+        Ok(())
     }
 }
 
