@@ -287,6 +287,23 @@ fn loads_outlive_the_lease() {
     }
 }
 
+/// A load would not see them. Its node may have got the lease since the transaction began.
+#[test]
+fn keys_with_own_intents_are_not_for_a_load_at_any_node() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        cluster.up().await;
+        for node in 0..NODES {
+            let mut txn = cluster.db(node).expect("it runs").begin(TxnOptions::default());
+            let key = |row: u32| bytes(&format!("table{node}{row:03}"));
+            txn.insert_new((0..100).map(|row| (key(row), bytes("1"))).collect()).await.expect("new");
+            let taken = key(50);
+            assert!(txn.may_have_touched(std::iter::once(&taken[..])), "at node {node}");
+            txn.commit().await.expect("commit");
+        }
+    });
+}
+
 #[test]
 fn a_load_goes_to_the_crews_that_have_its_keys() {
     let cluster = Cluster::new(1, with_rows());
