@@ -280,7 +280,10 @@ impl Participant {
 
     /// Whether the transaction may have an intent on a key, as far as that is known here.
     pub(crate) fn may_hold(&self, key: &[u8]) -> bool {
-        self.here().and_then(Here::holder).is_some_and(|holder| holder.may_hold(key))
+        match self {
+            Participant::Here(here) => here.holder().is_some_and(|holder| holder.may_hold(key)),
+            Participant::There(there) => there.has_intents(),
+        }
     }
 
     /// Reads a key at `at`. `following` are likely to be read next.

@@ -167,6 +167,11 @@ impl There {
         self.lease.unwrap_or(0)
     }
 
+    /// Whether the transaction has intents here; on which keys only the leaseholder knows.
+    pub(super) fn has_intents(&self) -> bool {
+        self.flushes > 0
+    }
+
     /// Set where the transaction has intents here, of which it sees those up to `seq`.
     fn own_view(&self, asking: &Asking<'_>, seq: SeqNum) -> Option<OwnView> {
         let intents = asking.intents.filter(|_| self.flushes > 0)?;
