@@ -330,6 +330,12 @@ impl Db {
         self.first.leaseholder().is_some_and(|first| !first.is_over() && first.has_span(start, end))
     }
 
+    /// Whether the keys of `[start, end)` go by the first range's lease, wherever that is.
+    pub fn is_of_first_crew(&self, start: &[u8], end: &[u8]) -> bool {
+        let ranges = self.store().known();
+        ranges.over(start, end).is_some_and(|over| over.iter().all(|range| range.captain() == FIRST_RANGE))
+    }
+
     /// Whether this node serves a key.
     pub fn serves(&self, key: &[u8]) -> bool {
         let leaseholder = self.crew(self.captain_of(key)).leaseholder();
@@ -446,7 +452,7 @@ impl Db {
     /// Writes many new keys, ascending and distinct, of a span that nobody reads yet and into which only this writes, as
     /// that of an index being built; they must fit a command. `entries` are as [`Load::pack`] makes them. `others` of them may
     /// have been loaded before this is called: then [`TxnError::Exists`] names a key that is taken. `at`: where a transaction reads that is to see them,
-    /// which began at this node's leaseholder. After an error any of them may be there, or come yet: the span is of no use any more.
+    /// which [expects them](Txn::expect_loads); with `others` only at the leaseholder's node. After an error any of them may be there, or come yet: the span is of no use any more.
     pub async fn load(
         self: &Arc<Db>,
         entries: Bytes,
@@ -460,8 +466,10 @@ impl Db {
                     leaseholder.check_load(&load)?;
                     leaseholder.load(load, others_upto, at).await?;
                 }
-                Target::Remote(_) if at.is_some() => return Err(changed_leaseholder()),
+                // Were it taken again, it could not tell by their time its own keys from the others.
+                Target::Remote(_) if others && at.is_some() => return Err(changed_leaseholder()),
                 Target::Remote(link) => {
+                    let load = Load { ts: at.map_or(0, |at| at.0), entries: load.entries };
                     let body = Body::Load(LoadEntries { load, others_upto: others_upto.0 });
                     RemoteSession::new(link, 0, None).last_step(body, &CancelToken::default()).await?;
                 }

@@ -993,6 +993,14 @@ impl Txn {
         self.write_seq = self.write_seq.checked_add(1).expect("four billion savepoints are not reached");
     }
 
+    /// Something is about to be loaded at its snapshot ([`Db::load`]), and read only when all of it is: what was fetched so far lacks it.
+    pub fn expect_loads(&mut self) {
+        let aside = self.aside.iter_mut().map(|side| &mut side.participant);
+        for there in aside.chain([&mut self.participant]).filter_map(Participant::there) {
+            there.forget_fetched();
+        }
+    }
+
     /// Whether it may have locked, written or deleted one of some keys, ascending. Then these must not be loaded: its commit
     /// relies on what it has seen of them.
     pub fn may_have_touched<'k>(&self, mut keys: impl DoubleEndedIterator<Item = &'k [u8]> + Clone) -> bool {

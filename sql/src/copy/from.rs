@@ -148,6 +148,11 @@ impl CopyIn {
         self.links.is_some()
     }
 
+    /// As [`TableWriter::has_keys`].
+    pub fn has_keys(&self) -> bool {
+        self.writer.has_keys()
+    }
+
     /// The table is the transaction's own.
     pub fn load_with(&mut self, filling: Filling) {
         self.bulk.load_with(filling);

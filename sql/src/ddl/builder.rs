@@ -117,6 +117,7 @@ impl Filling {
         // Those that are marked this transaction has taken off the list: another one would wait for it.
         let unmarked: Vec<Oid> = ids.iter().copied().filter(|id| !is_marked(id)).collect();
         begin_building(node, txn, changes, &unmarked).await?;
+        txn.expect_loads();
         let building = changes.building.iter().filter(|mark| ids.contains(&mark.index())).cloned().collect();
         Ok(Filling { node: node.clone(), building, under_way: VecDeque::new(), has_loaded: false })
     }

@@ -101,12 +101,7 @@ impl Bulk {
             return Err(violation(entry));
         }
         let written = match &mut self.filling {
-            Some(filling) => {
-                // Nobody else has the id of a row without a key.
-                let has_keys =
-                    writer.hidden.is_none() || writer.layout.indexes.iter().skip(1).any(|i| i.unique);
-                filling.write(txn, &sorted, has_keys).await
-            }
+            Some(filling) => filling.write(txn, &sorted, writer.has_keys()).await,
             None => txn.insert_new(sorted.writes()).await,
         };
         match written {

@@ -484,6 +484,11 @@ impl TableWriter {
         Ok(())
     }
 
+    /// Whether a new row may find a key taken: nobody else has the id of a row without one.
+    pub fn has_keys(&self) -> bool {
+        self.hidden.is_none() || self.layout.indexes.iter().skip(1).any(|index| index.unique)
+    }
+
     /// Without an id of its own a row would replace another.
     pub(super) fn assert_row_id(&self, row: &[Datum]) {
         if let Some(hidden) = self.hidden {

@@ -37,7 +37,7 @@ impl Session {
         txn.txn.begin_part();
         if is_alone
             && txn.options.isolation != Isolation::RepeatableRead
-            && super::ranges::lies_with_catalog_here(self.node.db(), table)
+            && super::ranges::can_load(self.node.db(), table, writer.has_keys())
             && txn.has_made(table, &self.node.catalog())
         {
             bulk.load_with(Filling::begin(&self.node, &mut txn.txn, &mut txn.changes, table).await?);

@@ -50,9 +50,13 @@ fn reason(boundary: Boundary) -> &'static str {
     }
 }
 
-/// Whether this node serves all of a table under the lease that the catalog has, too. New tables lie there.
-pub(super) fn lies_with_catalog_here(db: &Db, table: &TableDesc) -> bool {
-    table.indexes.iter().all(|index| db.has_lease_of(&key::index_prefix(index.id), &key::index_end(index.id)))
+/// Whether rows can be loaded into a table from here: all of it goes by the lease that the catalog has, too, as new tables do. Where
+/// it `has_keys` that may be taken, this node must have that lease.
+pub(super) fn can_load(db: &Db, table: &TableDesc, has_keys: bool) -> bool {
+    table.indexes.iter().all(|index| {
+        let (start, end) = (key::index_prefix(index.id), key::index_end(index.id));
+        db.has_lease_of(&start, &end) || !has_keys && db.is_of_first_crew(&start, &end)
+    })
 }
 
 /// Whether what a plan reads may lie in several crews.

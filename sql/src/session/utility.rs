@@ -866,7 +866,7 @@ impl Session {
                     && txn.options.isolation != Isolation::RepeatableRead
                     && self.portals.is_empty()
                     && self.cursors.views().next().is_none()
-                    && super::ranges::lies_with_catalog_here(self.node.db(), table)
+                    && super::ranges::can_load(self.node.db(), table, copy.has_keys())
                     && txn.has_made(table, &self.node.catalog())
                 {
                     let filling = Filling::begin(&self.node, &mut txn.txn, &mut txn.changes, table).await?;

@@ -1,7 +1,7 @@
 //! What many rows are read and changed by: helpers of a scan, changes in bulk, tables filled by the transaction that made
 //! them.
 
-use crate::nodes::{Client, with_node};
+use crate::nodes::{Client, with_node, with_nodes};
 use crate::sink::Texts;
 use cairn_sql::{Result, SqlState};
 use tokio::sync::oneshot;
@@ -32,6 +32,28 @@ fn a_copy_by_execute_is_committed_with_its_pipeline() {
             assert_eq!(client.sql("SELECT count(*) FROM t").await, [count]);
         }
         client.0.close().await;
+    });
+}
+
+#[test]
+fn a_table_without_keys_is_filled_at_another_node() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut other, mut client) = (Client::new(&near, 1), Client::new(&far, 1));
+        client.sql("CREATE TABLE t (k int, n int); CREATE INDEX ON t (n)").await;
+        for level in ["READ COMMITTED", "SERIALIZABLE"] {
+            for (end, first) in [("COMMIT", 0), ("ROLLBACK", 10_000)] {
+                client.sql(&format!("BEGIN ISOLATION LEVEL {level}; TRUNCATE t")).await;
+                for (from, count) in [(first, "3000"), (first + 3000, "6000")] {
+                    client.copy("t", (from..from + 3000).map(|k| (k, k % 10))).await.expect("copied");
+                    assert_eq!(client.sql("SELECT count(*) FROM t").await, [count], "{level}");
+                }
+                client.sql("DELETE FROM t WHERE n = 3").await;
+                client.sql(end).await;
+                assert_eq!(other.sql("SELECT count(*), max(k) FROM t").await, ["5400|5999"], "{level} {end}");
+            }
+        }
+        client.0.close().await;
+        other.0.close().await;
     });
 }
 

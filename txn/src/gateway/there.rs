@@ -167,6 +167,12 @@ impl There {
         self.lease.unwrap_or(0)
     }
 
+    /// Forgets what was read ahead, and that this node's replicas have all of a span.
+    pub(crate) fn forget_fetched(&mut self) {
+        (self.rows, self.near) = (None, None);
+        self.points.1.clear();
+    }
+
     /// Whether the transaction has intents here; on which keys only the leaseholder knows.
     pub(super) fn has_intents(&self) -> bool {
         self.flushes > 0

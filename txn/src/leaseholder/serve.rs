@@ -497,7 +497,8 @@ impl Leaseholder {
                 garbage::collect(self, &spans.collect::<Vec<_>>(), &cancel).await.map(|()| DONE)
             }
             Body::Load(wire::LoadEntries { load, others_upto }) => {
-                Box::pin(self.load(load, Timestamp(others_upto), None)).await.map(|()| DONE)
+                let at = (load.ts != 0).then_some(Timestamp(load.ts));
+                Box::pin(self.load(load, Timestamp(others_upto), at)).await.map(|()| DONE)
             }
             _ => Err(malformed()),
         };

@@ -890,7 +890,7 @@ pub struct CollectGarbage {
 /// See [`crate::Db::load`].
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LoadEntries {
-    /// Keys and values; the leaseholder says as of when.
+    /// Keys and values; where their timestamp is zero, the leaseholder says as of when.
     #[prost(message, required, tag = "1")]
     pub load: Load,
     /// None of the keys may have been loaded up to here; zero: that need not be looked at.

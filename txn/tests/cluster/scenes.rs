@@ -287,6 +287,35 @@ fn loads_outlive_the_lease() {
     }
 }
 
+/// Also where the lease leaves meanwhile.
+#[test]
+fn a_transaction_sees_what_is_loaded_for_it_at_another_node() {
+    for (seed, how) in (0..6).flat_map(|seed| [(seed, Leaves::Cedes), (seed, Leaves::Dies)]) {
+        let cluster = Cluster::new(seed, with_rows());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let db = cluster.db((leader + 1 + seed as usize % 2) % NODES).expect("it runs");
+            let mut txn = db.begin(options(Isolation::Serializable));
+            txn.expect_loads();
+            let at = txn.read_ts().await.expect("a snapshot");
+            let loads = async {
+                for part in 0..100 {
+                    db.load(entries([format!("table{part:02}")]), false, Some(at)).await.expect("loads");
+                }
+            };
+            let leaves = async {
+                cluster.sleep_ms(20 + seed).await;
+                leave(&cluster, leader, how).await;
+            };
+            futures_util::join!(loads, leaves);
+            for part in 0..100 {
+                let found = txn.get(format!("table{part:02}").as_bytes()).await.expect("get");
+                assert_eq!(found, Some(bytes("1")), "seed {seed} {how:?}: {part}");
+            }
+        });
+    }
+}
+
 /// A load would not see them. Its node may have got the lease since the transaction began.
 #[test]
 fn keys_with_own_intents_are_not_for_a_load_at_any_node() {
