@@ -797,6 +797,72 @@ fn a_late_copy_of_a_first_step_is_not_committed_once_more() {
     });
 }
 
+/// The next leaseholder ends what a first step has laid whose answer was lost, by the span that it lies in, once the anchor answers.
+#[test]
+fn what_is_left_of_a_first_step_takes_no_later_intents_with_it() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let (gateway, anchor, other) = (
+            cluster.server_of(b"a", 0).await,
+            cluster.server_of(b"m", 0).await,
+            cluster.server_of(b"t", 0).await,
+        );
+        let db = cluster.db(gateway).expect("it runs");
+        // Keys so short have intents of their own.
+        let row = |key: &str| (bytes(key), bytes("new"));
+        let mut txn = db.begin(TxnOptions::default());
+        let cancel = txn.cancel_token().clone();
+        txn.insert_new(vec![row("m")]).await.expect("free");
+        txn.get(b"t").await.expect("its snapshot can be read there");
+        let savepoint = txn.savepoint();
+        {
+            cluster.network.set_link(id(other), id(gateway), delayed(20));
+            let mut first = Box::pin(txn.insert_new(vec![row("u"), row("w")]));
+            tokio::select! {
+                biased;
+                outcome = &mut first => panic!("its answer is late: {outcome:?}"),
+                () = cluster.sleep_ms(10) => {}
+            }
+            cluster.network.heal();
+            cluster.sleep_ms(50).await;
+            for (from, to) in [(anchor, gateway), (gateway, anchor)] {
+                cluster.network.set_link(id(from), id(to), Link { cut: true, ..Link::default() });
+            }
+            while !cluster.cede_key(b"t", gateway).await {
+                cluster.sleep_ms(1).await;
+            }
+            cluster.sleep_ms(200).await;
+            assert_eq!(cluster.server_of(b"t", 500).await, gateway);
+            // Its answer counts for nothing by now, and it is sent again.
+            let is_canceled = async {
+                cluster.sleep_ms(50).await;
+                cancel.cancel();
+            };
+            let (outcome, ()) = futures_util::join!(first, is_canceled);
+            assert!(outcome.is_err(), "its keys are latched");
+        }
+        cancel.reset();
+        txn.rollback_to(savepoint).await.expect("nothing was locked");
+        let savepoint = txn.savepoint();
+        let between = txn.insert_new(vec![row("v")]).await;
+        cluster.network.heal();
+        cluster.sleep_ms(1_500).await;
+        if is_retried(&between) {
+            txn.rollback_to(savepoint).await.expect("nothing was locked");
+            txn.insert_new(vec![row("v")]).await.expect("the anchor has answered");
+        } else {
+            between.expect("free");
+        }
+        txn.commit().await.expect("nobody is in its way");
+        cluster.sleep_ms(1_000).await;
+        let mut reader = db.begin(TxnOptions::default());
+        for (key, is_there) in [("m", true), ("u", false), ("v", true), ("w", false)] {
+            assert_eq!(reader.get(key.as_bytes()).await.expect("readable").is_some(), is_there, "{key}");
+        }
+    });
+}
+
 /// Nobody would end the session that it begins before all older transactions of its gateway have ended, and those may wait for it.
 #[test]
 fn a_late_copy_of_a_first_step_locks_nothing() {
