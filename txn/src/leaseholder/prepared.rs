@@ -190,7 +190,7 @@ enum Held {
 pub struct AllPrepared(Mutex<BTreeMap<TxnId, Arc<Prepared>>>);
 
 impl AllPrepared {
-    fn find(&self, txn_id: &TxnId) -> Option<Arc<Prepared>> {
+    pub(super) fn find(&self, txn_id: &TxnId) -> Option<Arc<Prepared>> {
         self.0.lock().get(txn_id).map(Arc::clone)
     }
 

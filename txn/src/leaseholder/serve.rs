@@ -675,7 +675,8 @@ impl Leaseholder {
         let who = step.session.who;
         if step.session.holder().is_none() && self.has_something_of(&identity)? {
             // A late copy of a first step: its transaction has committed under an earlier lease, and is being resolved, here or at
-            // other crews. Whoever ended this session would abort what is left of it.
+            // other crews. Whoever ended this session would abort what is left of it. Or the answer to that step was lost with the
+            // lease, and what it has laid is still to be ended, by its span: new intents would go with it.
             return Err(changed_leaseholder());
         }
         let holder = step.session.enter(|| self.holders.enter(identity, who));
@@ -709,6 +710,7 @@ impl Leaseholder {
     /// Whether a large transaction has intents here, or its record.
     fn has_something_of(&self, identity: &TxnIdentity) -> Result<bool, TxnError> {
         Ok(self.holders.find(&identity.txn_id).is_some()
+            || self.prepared.find(&identity.txn_id).is_some()
             || self.has_key(&identity.anchor) && self.record_of(identity)?.is_some())
     }
 
