@@ -287,6 +287,33 @@ fn loads_outlive_the_lease() {
     }
 }
 
+/// By then its keys are read and written like any.
+#[test]
+fn a_late_copy_of_a_load_takes_no_later_write_back() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let gateway = (leader + 1) % NODES;
+        let db = cluster.db(gateway).expect("it runs");
+        // While it is open, the gateway does not say of later ones that they have ended.
+        let mut older = db.begin(TxnOptions::default());
+        older.get_for_update(b"n").await.expect("free");
+        let late = Link { delay_nanos: (1_500_000_000, 1_500_000_000), ..Link::default() };
+        cluster.network.set_link(id(gateway), id(leader), late);
+        let is_sent_again = async {
+            cluster.sleep_ms(5).await;
+            cluster.network.heal();
+        };
+        futures_util::join!(db.load(entries(["index".into()]), false, None), is_sent_again).0.expect("loads");
+        put(&db, "index", "2").await.expect("written");
+        // Another tenure begins on the same node.
+        cluster.split_apart(&bytes("x"), leader).await;
+        cluster.sleep_ms(2_000).await;
+        older.rollback().await;
+        assert_eq!(get(&db, "index").await.expect("get"), Some(bytes("2")));
+    });
+}
+
 /// Also where the lease leaves meanwhile.
 #[test]
 fn a_transaction_sees_what_is_loaded_for_it_at_another_node() {
