@@ -31,8 +31,8 @@ use crate::survey::Sizes;
 use crate::wire::calls::Calls;
 use crate::wire::convert::malformed;
 use crate::wire::{
-    Answer, Body, Clear, CollectGarbage, Draw, Gateway, LoadEntries, NodeId, Outcome, Remote, Request, Span,
-    SplitAt, WIRE_VERSION,
+    Answer, Body, Clear, CollectGarbage, Draw, Gateway, NodeId, Outcome, Remote, Request, Span, SplitAt,
+    WIRE_VERSION,
 };
 use crate::{CancelToken, Sizing, Txn, TxnError, TxnOptions};
 
@@ -470,8 +470,7 @@ impl Db {
                 Target::Remote(_) if others && at.is_some() => return Err(changed_leaseholder()),
                 Target::Remote(link) => {
                     let load = Load { ts: at.map_or(0, |at| at.0), entries: load.entries };
-                    let body = Body::Load(LoadEntries { load, others_upto: others_upto.0 });
-                    RemoteSession::new(link, 0, None).last_step(body, &CancelToken::default()).await?;
+                    link.load(load, others_upto).await?;
                 }
             }
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
+use cairn_kv::effects::Load;
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{LeaseChanges, RangeId, Store};
 use parking_lot::Mutex;
@@ -24,9 +25,9 @@ use crate::leaseholder::propose::{GRACE, given_up, no_timestamp};
 use crate::leaseholder::watched::Watch;
 use crate::wire::convert::malformed;
 use crate::wire::{
-    Announce, Answer, Body, CallError, Cancel, Chunk, End, FindCommit, Gateway, MAX_MESSAGE_BYTES, NodeId,
-    NotLeaseholder, Objects, Outcome, Remote, Request, Rows, Span, Tell, Told, TxnRef, WIRE_VERSION,
-    WatchRef,
+    Announce, Answer, Body, CallError, Cancel, Chunk, End, FindCommit, Gateway, LoadEntries,
+    MAX_MESSAGE_BYTES, NodeId, NotLeaseholder, Objects, Outcome, Remote, Request, Rows, Span, Tell, Told,
+    TxnRef, WIRE_VERSION, WatchRef,
 };
 use crate::{CancelToken, TxnError};
 
@@ -405,6 +406,24 @@ impl RemoteLeaseholder {
     ) -> Result<Reply, TxnError> {
         let request = Request { expected: expected.map(WatchRef::from), ..request_of(txn, body) };
         Ok(unless_canceled(cancel, self.call(None, request)).await??)
+    }
+
+    /// Has a load taken, under one lease after the other: until this returns it does no harm to take it twice.
+    pub async fn load(
+        self: &Arc<RemoteLeaseholder>,
+        load: Load,
+        others_upto: Timestamp,
+    ) -> Result<(), TxnError> {
+        loop {
+            let lease = self.newest_lease();
+            let body = Body::Load(LoadEntries { load: load.clone(), others_upto: others_upto.0, lease });
+            let mut session = RemoteSession::new(Arc::clone(self), 0, None);
+            match session.last_step(body, &CancelToken::default()).await {
+                // With the answer the lease became known.
+                Err(_) if self.newest_lease() > lease => {}
+                taken => return taken.map(|_| ()),
+            }
+        }
     }
 
     /// What has become of a commit that was proposed under the lease `lease`, which is over.

@@ -439,9 +439,10 @@ impl Leaseholder {
         objects: Objects,
         expected: Option<Watch>,
     ) -> Result<Outcome, TxnError> {
-        // A commit that may have been carried out under an earlier lease begins nothing.
+        // A commit or a load that may have been carried out under an earlier lease begins nothing.
         let begins = match &body {
             Body::Commit(commit) => commit.lease == self.lease.sequence,
+            Body::Load(load) => load.lease == self.lease.sequence,
             Body::CommitIntents(_) | Body::Decide(_) | Body::End(_) => false,
             _ => true,
         };
@@ -496,7 +497,7 @@ impl Leaseholder {
                 let spans = collect.spans.into_iter().map(|span| (span.start, span.end));
                 garbage::collect(self, &spans.collect::<Vec<_>>(), &cancel).await.map(|()| DONE)
             }
-            Body::Load(wire::LoadEntries { load, others_upto }) => {
+            Body::Load(wire::LoadEntries { load, others_upto, .. }) => {
                 let at = (load.ts != 0).then_some(Timestamp(load.ts));
                 Box::pin(self.load(load, Timestamp(others_upto), at)).await.map(|()| DONE)
             }

@@ -896,6 +896,9 @@ pub struct LoadEntries {
     /// None of the keys may have been loaded up to here; zero: that need not be looked at.
     #[prost(fixed64, tag = "2")]
     pub others_upto: u64,
+    /// The only lease under which it is taken. Under a later one nobody would know a late copy, and its keys may be in use by then.
+    #[prost(uint64, tag = "3")]
+    pub lease: u64,
 }
 
 /// The answer to a request.
