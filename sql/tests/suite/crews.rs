@@ -11,6 +11,7 @@ use cairn_raft::store::FIRST_RANGE;
 use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
 use cairn_txn::{DbConfig, Faults};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use crate::cluster::{Cluster, MOST_OFF_MICROS, NODES, id};
@@ -61,6 +62,28 @@ fn statements_ask_the_leaseholder_of_their_table_alone() {
                 }
             }
         }
+    });
+}
+
+/// Under a new lease of the first crew a node reads its catalog again, and all its sessions wait for that.
+#[test]
+fn sessions_do_not_catch_up_with_a_new_lease_one_after_the_other() {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let [first, leads, other] = lead_apart(&cluster).await;
+        let node = SqlNode::open(cluster.db(other).expect("it runs")).await.expect("opens");
+        let mut clients: Vec<Client> = (2..102).map(|number| Client::new(&node, number)).collect();
+        clients[0].sql("CREATE TABLE u (id int PRIMARY KEY)").await;
+        let db = cluster.db(first).expect("it runs");
+        db.relocate(FIRST_RANGE, id(leads), &Default::default()).await.expect("moves");
+        cluster.sleep_ms(200).await;
+        assert_eq!(cluster.leader(1_000).await, leads);
+        let far = Link { delay_nanos: (10_000_000, 10_000_000), ..Link::default() };
+        cluster.network.set_link(id(other), id(leads), far);
+        let begun = cluster.now_ms();
+        join_all(clients.iter_mut().map(|client| client.sql("SELECT id FROM u WHERE id = 1"))).await;
+        let round_trips = (cluster.now_ms() - begun) / 10;
+        assert!(round_trips < 30, "{round_trips} round trips");
     });
 }
 
