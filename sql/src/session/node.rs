@@ -370,11 +370,18 @@ impl SqlNode {
     }
 
     async fn take_up(&self) -> Result<()> {
-        // That nothing has changed, many may hear at once.
-        if self.catching_up.try_lock().is_err() && self.db.ask_watch().await? == self.watch() {
+        // Many may ask at once, and one reading of the catalog does for all whose answers it is as new as. To ask again in turn would
+        // keep the last session waiting for a round trip of each before it, with every new lease.
+        let is_busy = self.catching_up.try_lock().is_err();
+        let asked = if is_busy { Some(self.db.ask_watch().await?) } else { None };
+        let is_taken_up = || asked.is_some_and(|asked| asked <= self.watch());
+        if is_taken_up() {
             return Ok(());
         }
         let _turn = self.catching_up.lock().await;
+        if is_taken_up() {
+            return Ok(());
+        }
         loop {
             // Where a commit is given up meanwhile, it has to be asked behind that.
             let before = self.catalog_version();
