@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::engine::{Cf, Engine, WriteBatch};
 use cairn_txn::LockStrength::RowExclusive;
 use cairn_txn::{Db, DbConfig, Isolation, Txn, TxnOptions};
 use futures_util::future::join_all;
@@ -199,5 +200,23 @@ fn a_question_for_followed_commits_is_not_kept_for_ever() {
         }
         cluster.sleep_ms(30_000).await;
         assert_eq!(cluster.running("request"), 0);
+    });
+}
+
+/// The engine keeps the intents of past commits for a while, and to pass them adds to an outage.
+#[test]
+fn a_new_leaseholder_does_not_go_through_the_locks_of_other_crews() {
+    let cluster = cluster();
+    cluster.run(async {
+        let (nodes, _) = lay_out(&cluster, true).await;
+        // Whoever comes across it fails.
+        let mut unreadable = WriteBatch::default();
+        unreadable.put(Cf::Lock, bytes("n"), bytes(""));
+        cluster.machines[nodes.gateway].engine.write(&unreadable).expect("written");
+        while !cluster.cede(nodes.first, nodes.gateway).await {
+            cluster.sleep_ms(5).await;
+        }
+        cluster.sleep_ms(200).await;
+        assert_eq!(cluster.leader(1_000).await, nodes.gateway);
     });
 }
