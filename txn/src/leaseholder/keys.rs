@@ -129,6 +129,14 @@ impl Leaseholder {
         if are_own { Ok(()) } else { Err(changed_leaseholder()) }
     }
 
+    /// The spans, ascending and disjoint, of all keys that it [has](Leaseholder::has_key).
+    pub(super) fn own_spans(&self) -> Vec<(Bytes, Bytes)> {
+        let objects = self.keys.as_ref().and_then(|keys| keys.objects.clone());
+        let mut spans = self.own_parts(&Bytes::new(), &objects.clone().unwrap_or_default());
+        spans.extend(objects.map(|first| (first, Bytes::new())));
+        spans
+    }
+
     /// What of `[start, end)` is its own.
     pub(super) fn own_parts(&self, start: &Bytes, end: &Bytes) -> Vec<(Bytes, Bytes)> {
         let Some(keys) = &self.keys else { return vec![(start.clone(), end.clone())] };

@@ -11,7 +11,8 @@
 //! Where only the lease has changed, other nodes' gateways may go on with transactions that have not committed
 //! ([`super::resume`]). Their intents stay.
 //!
-//! Where there are several crews, each looks after its own keys. Of a transaction whose anchor another one has the intents are latched, and
+//! Where there are several crews, each looks after its own keys, and passes no others: else a node that takes over many crews would go, for each,
+//! through what the engine still has of the commits of all. Of a transaction whose anchor another one has the intents are latched, and
 //! that one is asked; of one whose anchor is here others may have intents, and need the record ([`super::prepared`]). Those of one whose record is staging are
 //! latched, too, until it is judged ([`super::staging`]).
 
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use cairn_kv::effects::VersionWrite;
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::{self, Strength, TxnId, block};
+use cairn_kv::version::{in_span, physical_end};
 use cairn_kv::{Timestamp, local_keys};
 use futures_util::future::try_join_all;
 
@@ -198,19 +200,17 @@ fn take_up(
 }
 
 fn read_records(leaseholder: &Leaseholder) -> Result<BTreeMap<(Bytes, TxnId), TxnRecord>, TxnError> {
-    let prefix = local_keys::txn_records();
-    let end = cairn_kv::encoding::prefix_end(&prefix);
-    let mut iter = leaseholder.engine().iter(Cf::Local, &prefix, &end)?;
     let mut records = BTreeMap::new();
-    iter.seek_to_first();
-    while iter.valid() {
-        let (anchor, txn_id) = local_keys::parse_txn_record(iter.key())?;
-        if leaseholder.has_key(&anchor) {
-            records.insert((anchor, txn_id), TxnRecord::read(iter.value())?);
+    for (start, end) in leaseholder.own_spans() {
+        let [_, (from, to), _] = local_keys::anchored_in(&start, &end);
+        let mut iter = leaseholder.engine().iter(Cf::Local, &from, &to)?;
+        iter.seek_to_first();
+        while iter.valid() {
+            records.insert(local_keys::parse_txn_record(iter.key())?, TxnRecord::read(iter.value())?);
+            iter.next();
         }
-        iter.next();
+        iter.status()?;
     }
-    iter.status()?;
     Ok(records)
 }
 
@@ -218,12 +218,25 @@ fn find_unfinished(
     leaseholder: &Leaseholder,
     staging: &BTreeMap<TxnId, &TxnRecord>,
 ) -> Result<BTreeMap<TxnId, Unfinished>, TxnError> {
-    let mut found: BTreeMap<TxnId, Unfinished> = BTreeMap::new();
-    let mut iter = leaseholder.engine().iter(Cf::Lock, b"", b"")?;
+    let mut found = BTreeMap::new();
+    for (start, end) in leaseholder.own_spans() {
+        find_in(leaseholder, (&start, &end), staging, &mut found)?;
+    }
+    Ok(found)
+}
+
+/// Adds what is left in a span, which lies behind all that was found before.
+fn find_in(
+    leaseholder: &Leaseholder,
+    (start, end): (&[u8], &[u8]),
+    staging: &BTreeMap<TxnId, &TxnRecord>,
+    found: &mut BTreeMap<TxnId, Unfinished>,
+) -> Result<(), TxnError> {
+    let mut iter = leaseholder.engine().iter(Cf::Lock, start, &physical_end(end))?;
     iter.seek_to_first();
     while iter.valid() {
         let (key, strength, txn_id) = mvcc::parse_lock_key(iter.key())?;
-        if !leaseholder.has_key(key) {
+        if !in_span(key, start, end) {
             iter.next();
             continue;
         }
@@ -277,6 +290,5 @@ fn find_unfinished(
         }
         iter.next();
     }
-    iter.status()?;
-    Ok(found)
+    Ok(iter.status()?)
 }
