@@ -198,6 +198,45 @@ fn a_commit_over_ranges_of_one_crew_takes_one_round_trip() {
     assert_eq!(round_trips(true, false), 1);
 }
 
+/// Round trips that the `last` thing takes which a transaction does, at the node that leads the first key.
+fn round_trips_of(isolation: Isolation, first: impl AsyncFn(&mut Txn), last: impl AsyncFn(&mut Txn)) -> u64 {
+    const ONE_WAY_MS: u64 = 20;
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let gateway = cluster.server_of(b"a", 0).await;
+        for other in (0..NODES).filter(|other| *other != gateway) {
+            cluster.network.set_link(id(gateway), id(other), delayed(ONE_WAY_MS));
+            cluster.network.set_link(id(other), id(gateway), delayed(ONE_WAY_MS));
+        }
+        let db = cluster.db(gateway).expect("it runs");
+        let mut took = Vec::new();
+        for _ in 0..5 {
+            cluster.sleep_ms(500).await;
+            let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
+            first(&mut txn).await;
+            let begun = cluster.now_ms();
+            last(&mut txn).await;
+            took.push(cluster.now_ms() - begun);
+        }
+        took.sort_unstable();
+        took[2] / (2 * ONE_WAY_MS)
+    })
+}
+
+#[test]
+fn a_snapshot_moves_at_all_leaseholders_at_once() {
+    let reads = async |txn: &mut Txn| {
+        for key in &KEYS[1..] {
+            txn.get(key.as_bytes()).await.expect("readable");
+        }
+    };
+    let reads_on = async |txn: &mut Txn| {
+        txn.get(b"a").await.expect("readable");
+    };
+    assert_eq!(round_trips_of(Isolation::Serializable, reads, reads_on), 1);
+}
+
 /// The gateway's words are slow to reach the leaseholder of one key, which gets the other one, too, some time into a commit. Whether what the
 /// client is told is what has become of the keys.
 fn is_told_the_truth([slow, moved]: [&[u8]; 2], moves_after_ms: u64, faults: Faults) -> bool {
