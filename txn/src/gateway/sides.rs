@@ -302,12 +302,15 @@ impl Txn {
     pub(crate) async fn refresh_sides(&mut self, upto: Timestamp) -> Result<(), TxnError> {
         let after = self.read_ts;
         let (asking, sides) = self.sides();
+        // All at once: a snapshot moves for each further crew that is read at.
+        let mut refreshes = Vec::new();
         for side in sides {
             let reads = [side.earlier_reads, side.reads];
             if reads.iter().any(|reads| !reads.is_empty()) {
-                side.participant.refresh(&asking, reads, (after, upto)).await?;
+                refreshes.push(side.participant.refresh(&asking, reads, (after, upto)));
             }
         }
+        join_all(refreshes).await.into_iter().collect::<Result<(), TxnError>>()?;
         self.read_ts = upto;
         Ok(())
     }
