@@ -237,6 +237,19 @@ fn a_snapshot_moves_at_all_leaseholders_at_once() {
     assert_eq!(round_trips_of(Isolation::Serializable, reads, reads_on), 1);
 }
 
+#[test]
+fn who_has_written_nothing_ends_at_all_leaseholders_at_once() {
+    let locks = async |txn: &mut Txn| {
+        for key in &KEYS[1..] {
+            txn.get_for_update(key.as_bytes()).await.expect("free");
+        }
+    };
+    let commits = async |txn: &mut Txn| {
+        txn.commit().await.expect("nobody is in its way");
+    };
+    assert_eq!(round_trips_of(Isolation::ReadCommitted, locks, commits), 1);
+}
+
 /// The gateway's words are slow to reach the leaseholder of one key, which gets the other one, too, some time into a commit. Whether what the
 /// client is told is what has become of the keys.
 fn is_told_the_truth([slow, moved]: [&[u8]; 2], moves_after_ms: u64, faults: Faults) -> bool {
