@@ -68,6 +68,7 @@ impl Txn {
         let read_ts = self.read_ts;
         let (asking, sides) = self.sides();
         let has_others = sides.len() > 1;
+        let mut far = Vec::new();
         for side in sides {
             // What it has read at others may rest on a table's lock here. One on another node answers reads without its session, too.
             let is_unsure = has_others || side.participant.is_there();
@@ -75,8 +76,16 @@ impl Txn {
                 |lock: &HeldLock| lock.seen.is_some() || is_unsure && asking.db.is_of_catalog(&lock.key);
             let has_seen = side.locks.iter().any(matters);
             let confirm_at = if has_seen { read_ts } else { Timestamp::ZERO };
-            side.participant.end(&asking, side.locks, confirm_at).await?;
+            let is_far = side.participant.is_there() && side.participant.has_begun();
+            let end = side.participant.end(&asking, side.locks, confirm_at);
+            if is_far {
+                far.push(end);
+            } else {
+                end.await?;
+            }
         }
+        // All at once: no locks stay at one while another one is waited for.
+        join_all(far).await.into_iter().collect::<Result<(), TxnError>>()?;
         Ok(read_ts)
     }
 
