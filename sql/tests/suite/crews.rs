@@ -87,6 +87,23 @@ fn sessions_do_not_catch_up_with_a_new_lease_one_after_the_other() {
     });
 }
 
+/// As those of a pool do whose node has died.
+#[test]
+fn sessions_do_not_begin_to_listen_one_after_the_other() {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let [first, _, other] = lead_apart(&cluster).await;
+        let node = SqlNode::open(cluster.db(other).expect("it runs")).await.expect("opens");
+        let mut clients: Vec<Client> = (2..102).map(|number| Client::new(&node, number)).collect();
+        let far = Link { delay_nanos: (10_000_000, 10_000_000), ..Link::default() };
+        cluster.network.set_link(id(other), id(first), far);
+        let begun = cluster.now_ms();
+        join_all(clients.iter_mut().map(|client| client.sql("LISTEN news"))).await;
+        let round_trips = (cluster.now_ms() - begun) / 10;
+        assert!(round_trips < 30, "{round_trips} round trips");
+    });
+}
+
 #[test]
 fn rights_and_table_locks_hold_at_the_leaseholder_of_the_table() {
     let cluster = Cluster::new(1, config());
