@@ -1,6 +1,7 @@
 //! The sessions of a node that listen, and how they are told.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -143,6 +144,10 @@ pub struct Listeners {
     all: Mutex<BTreeMap<u32, Arc<Listener>>>,
     /// Up to where the queue is read, for all of them. Held while it is read.
     place: tokio::sync::Mutex<Timestamp>,
+    /// Readings are numbered: the last one that has begun.
+    begun: AtomicU64,
+    /// The last one that has come to its end.
+    ended: AtomicU64,
     /// Somebody came.
     changed: Arc<Notify>,
 }
@@ -171,12 +176,7 @@ impl Listeners {
         listener: &Arc<Listener>,
         changes: &[Change],
     ) -> Result<()> {
-        let mut place = self.place.lock().await;
-        if self.is_any() {
-            self.read_on(node, &mut place).await?;
-        } else {
-            *place = queue::newest(node.db()).await?;
-        }
+        let _place = self.read_up_to_now(node).await?;
         listener.expect(changes);
         self.all.lock().insert(session, listener.clone());
         self.changed.notify_one();
@@ -193,8 +193,24 @@ impl Listeners {
         if !self.is_any() {
             return Ok(());
         }
+        self.read_up_to_now(node).await.map(drop)
+    }
+
+    /// Nobody reads on while what is returned is held. One reading does for all who have come before it began: else the last
+    /// session would wait for the round trips of each before it.
+    async fn read_up_to_now(&self, node: &SqlNode) -> Result<tokio::sync::MutexGuard<'_, Timestamp>> {
+        let too_early = self.begun.load(Ordering::SeqCst);
         let mut place = self.place.lock().await;
-        self.read_on(node, &mut place).await
+        if self.ended.load(Ordering::SeqCst) <= too_early {
+            let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            if self.is_any() {
+                self.read_on(node, &mut place).await?;
+            } else {
+                *place = queue::newest(node.db()).await?;
+            }
+            self.ended.store(number, Ordering::SeqCst);
+        }
+        Ok(place)
     }
 
     async fn read_on(&self, node: &SqlNode, place: &mut Timestamp) -> Result<()> {
