@@ -520,3 +520,18 @@ fn plain(text: &str) -> String {
         _ => text.to_owned(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The kernel passes over who finds no room, and that one tries again a second later.
+    #[tokio::test]
+    async fn a_whole_pool_can_wait_to_be_accepted() {
+        let socket = bind("SQL", "--sql-addr", "127.0.0.1:0", Reach::Here("")).await.expect("listens");
+        let addr = address_of(&socket).expect("it has one");
+        let connect = |_| std::net::TcpStream::connect_timeout(&addr, Duration::from_secs(5));
+        let pool: std::io::Result<Vec<_>> = (0..200).map(connect).collect();
+        pool.expect("there is room for all");
+    }
+}
