@@ -476,6 +476,10 @@ const WITHOUT_CERTIFICATES: &str = "would let anyone in who reaches this machine
 const SHOWN: &str = "would show how the node is to anyone who reaches this machine: name certificates by --certs-dir, \
     use a loopback address, or say --insecure if the network is yours alone";
 
+/// Connections that may wait to be accepted. Pools come all at once when their node has died, and who finds no room among
+/// the usual 128 tries again only after a second.
+const BACKLOG: i32 = 4096;
+
 /// Listens on an address, if that is safe.
 pub(crate) async fn bind(what: &str, flag: &str, addr: &str, reach: Reach) -> Result<TcpListener> {
     let resolved: Vec<SocketAddr> = tokio::net::lookup_host(addr)
@@ -487,9 +491,11 @@ pub(crate) async fn bind(what: &str, flag: &str, addr: &str, reach: Reach) -> Re
     {
         return Err(Error::new(format!("{flag} {open} {why}")));
     }
-    TcpListener::bind(&resolved[..])
-        .await
-        .map_err(|error| Error::new(format!("cannot listen for {what} on {addr}: {}", reason(&error))))
+    let failed =
+        |error: std::io::Error| Error::new(format!("cannot listen for {what} on {addr}: {}", reason(&error)));
+    let socket = TcpListener::bind(&resolved[..]).await.map_err(failed)?;
+    rustix::net::listen(&socket, BACKLOG).map_err(|errno| failed(errno.into()))?;
+    Ok(socket)
 }
 
 pub(crate) fn address_of(socket: &TcpListener) -> Result<SocketAddr> {
