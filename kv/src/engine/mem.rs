@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -57,6 +58,8 @@ struct Table {
 pub struct MemEngine {
     state: RwLock<State>,
     thresholds: SharedThresholds,
+    /// See [`MemEngine::bytes_shown`].
+    shown: Arc<AtomicU64>,
 }
 
 impl Default for MemEngine {
@@ -81,6 +84,7 @@ impl MemEngine {
                 staged: Arc::default(),
             }),
             thresholds: SharedThresholds::default(),
+            shown: Arc::default(),
         }
     }
 
@@ -103,6 +107,11 @@ impl MemEngine {
     /// Says from now on that so many tables wait to be merged, as an engine does whose compactions are slow.
     pub fn fall_behind(&self, unmerged_tables: u64) {
         self.state.write().unmerged_tables = unmerged_tables;
+    }
+
+    /// Bytes of values that its iterators have shown, each time they were asked.
+    pub fn bytes_shown(&self) -> u64 {
+        self.shown.load(Ordering::Relaxed)
     }
 
     /// Loses what was written after the last flush, as a crash of the process does. A flush under
@@ -171,7 +180,7 @@ impl Engine for MemEngine {
     fn iter<'a>(&'a self, cf: Cf, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
         let map = Arc::clone(self.state.read().now.get(cf));
         let (lower, upper) = (Bytes::copy_from_slice(lower), Bytes::copy_from_slice(upper));
-        Ok(Box::new(MemIter { map, lower, upper, at: None }))
+        Ok(Box::new(MemIter { map, lower, upper, at: None, shown: Arc::clone(&self.shown) }))
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<()> {
@@ -248,7 +257,13 @@ impl Engine for MemEngine {
 
     fn snapshot(self: Arc<Self>) -> Result<Box<dyn EngineSnapshot>> {
         let maps = self.state.read().now.clone();
-        let iter = |map| MemIter { map, lower: Bytes::new(), upper: Bytes::new(), at: None };
+        let iter = |map| MemIter {
+            map,
+            lower: Bytes::new(),
+            upper: Bytes::new(),
+            at: None,
+            shown: Arc::clone(&self.shown),
+        };
         Ok(Box::new(MemSnapshot(maps.0.map(iter))))
     }
 
@@ -372,6 +387,7 @@ struct MemIter {
     lower: Bytes,
     upper: Bytes,
     at: Option<(Bytes, Bytes)>,
+    shown: Arc<AtomicU64>,
 }
 
 impl MemIter {
@@ -443,7 +459,9 @@ impl EngineIter for MemIter {
     }
 
     fn value(&self) -> &[u8] {
-        &self.at.as_ref().expect("the iterator is valid").1
+        let value = &self.at.as_ref().expect("the iterator is valid").1;
+        self.shown.fetch_add(value.len() as u64, Ordering::Relaxed);
+        value
     }
 
     fn status(&self) -> Result<()> {

@@ -9,9 +9,10 @@ use cairn_kv::engine::Cf;
 use cairn_kv::seam::Runtime;
 use cairn_kv::sim::{Link, SimRng};
 use cairn_txn::{
-    CancelToken, Db, DbConfig, Faults, Isolation, LockStrength, Scan, TxnError, TxnOptions, Watch,
+    CancelToken, Db, DbConfig, Faults, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions, Watch,
 };
 
+use super::client::assert_nothing_is_left;
 use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id};
 use super::{bytes, get, put, put_again};
 
@@ -250,6 +251,52 @@ fn blocks_outlive_the_lease() {
             }
         });
     }
+}
+
+/// Lays 4 MB in some hundred blocks, in two tables, and an intent beside one of them.
+async fn lay_much(db: &Arc<Db>) -> Txn {
+    let mut txn = db.begin(TxnOptions::default());
+    for table in ["first", "table"] {
+        for part in 0..50 {
+            let row = |at: u32| (bytes(&format!("{table}{part:02}{at:02}")), Bytes::from(vec![b'v'; 2_000]));
+            txn.insert_new((0..20).map(row).collect()).await.expect("none of them is there");
+        }
+        if table == "first" {
+            txn.put(bytes("first2503"), bytes("again")).await.expect("put");
+        }
+    }
+    txn
+}
+
+/// To read them all would add to the outage, the more the larger the transaction is.
+#[test]
+fn a_new_leaseholder_finds_blocks_without_reading_their_rows() {
+    let cluster = Cluster::new(1, with_rows());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let db = cluster.db((leader + 2) % NODES).expect("it runs");
+        let mut txn = lay_much(&db).await;
+        let engine = &cluster.machines[(leader + 1) % NODES].engine;
+        let before = engine.bytes_shown();
+        let next = move_lease(&cluster, leader).await;
+        assert_eq!(get(&db, "a").await.expect("get"), None);
+        let read = engine.bytes_shown() - before;
+        assert!(read < 400_000, "{read} bytes");
+        // Its keys are locked up to the last one of each table; what lies between its blocks is not.
+        let impatient =
+            || TxnOptions { lock_timeout: Some(Duration::from_millis(20)), ..TxnOptions::default() };
+        for key in ["first0000", "first2503", "first2506", "first4919", "table1019", "table4919"] {
+            let locked = db.begin(impatient()).get_for_update(key.as_bytes()).await;
+            assert!(matches!(locked, Err(TxnError::LockTimeout)), "{key}: {locked:?}");
+        }
+        put(&db, "table1050", "between").await.expect("it is free");
+        txn.commit().await.expect("it goes on");
+        cluster.sleep_ms(3_000).await;
+        assert_nothing_is_left(&**engine, &cluster.db(next).expect("it runs"));
+        for (key, len) in [("first2503", 5), ("first4919", 2_000), ("table1050", 7), ("table4919", 2_000)] {
+            assert_eq!(get(&db, key).await.expect("get").map(|value| value.len()), Some(len), "{key}");
+        }
+    });
 }
 
 fn entries(keys: impl IntoIterator<Item = String>) -> Bytes {
