@@ -541,8 +541,9 @@ impl<'a> Applier<'a> {
         }
         // Where nobody else's locks lie between they go as a span: one operation instead of one per lock,
         // which memtables and compactions would have to carry along. Both leave the same.
+        // Blocks go one by one: it takes removed keys to make the engine free values that lie apart from them.
         for run in locks.chunk_by(|a, b| a.run == b.run) {
-            if run.len() < SPAN_OF_LOCKS {
+            if run.len() < SPAN_OF_LOCKS || run.iter().all(|lock| is_block(&lock.stored)) {
                 for lock in run {
                     self.batch.delete(Cf::Lock, lock.stored.clone());
                 }
@@ -670,7 +671,6 @@ impl<'a> Applier<'a> {
         }
         self.earlier = self.batch.ops.len();
         self.learn();
-        let is_block = |stored: &[u8]| matches!(mvcc::parse_lock_key(stored), Ok((_, Strength::Block, _)));
         let written = self.locks.range::<[u8], _>((Bound::Included(from), Bound::Excluded(at)));
         let written = written.filter(|(stored, _)| is_block(stored));
         let mut blocks: Vec<(Bytes, Bytes)> =
@@ -784,6 +784,11 @@ impl<'a> Applier<'a> {
         self.batch.put(Cf::Local, local_keys::thresholds(&start), local_keys::thresholds_value(&thresholds));
         self.thresholds.insert(start, thresholds);
     }
+}
+
+/// Whether a key of `lock` is that of a block.
+fn is_block(stored: &[u8]) -> bool {
+    matches!(mvcc::parse_lock_key(stored), Ok((_, Strength::Block, _)))
 }
 
 /// What locks of one transaction, in order, leave when it commits at `commit_ts`: of each key the last value that was not

@@ -144,6 +144,49 @@ fn every_flipped_bit_of_a_table_is_found_and_named() {
 }
 
 #[test]
+fn large_values_of_lock_are_read_only_by_who_wants_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
+    // The first two and each tenth are small.
+    let entry = |n: usize| {
+        let len = if n < 2 || n.is_multiple_of(10) { 10 } else { 16 << 10 };
+        (format!("key{n:05}").into_bytes(), vec![n as u8; len])
+    };
+    let entries: Vec<_> = (0..500).map(entry).collect();
+    let mut batch = WriteBatch::default();
+    entries.iter().for_each(|(key, value)| batch.put(Cf::Lock, key.clone(), value.clone()));
+    engine.write(&batch).unwrap();
+    engine.flush().unwrap();
+
+    let (before, mut iter) = (engine.cache_usage(), engine.iter(Cf::Lock, b"", b"").unwrap());
+    iter.seek_to_first();
+    for (key, value) in &entries {
+        let shown = if value.len() > 10 { &[][..] } else { &value[..] };
+        assert_eq!(iter.entry(), Some((&key[..], shown)));
+        iter.next_key();
+    }
+    assert!(!iter.valid() && iter.status().is_ok());
+    assert!(engine.cache_usage() < before + (256 << 10), "{} bytes", engine.cache_usage());
+
+    // It reads what there was when it was opened.
+    let mut batch = WriteBatch::default();
+    entries.iter().for_each(|(key, _)| batch.delete(Cf::Lock, key.clone()));
+    engine.write(&batch).unwrap();
+    engine.flush().unwrap();
+    engine.compact(Cf::Lock, b"", b"").unwrap();
+    iter.seek_to_first();
+    for (key, value) in &entries {
+        assert!(iter.entry() == Some((&key[..], &value[..])));
+        iter.next();
+    }
+    iter.seek(&entries[499].0);
+    for (key, value) in entries.iter().rev() {
+        assert!(iter.entry() == Some((&key[..], &value[..])));
+        iter.prev();
+    }
+}
+
+#[test]
 fn damage_met_by_a_read_names_family_and_key() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();

@@ -445,6 +445,14 @@ impl EngineIter for MemIter {
         self.first_in(Bound::Excluded(&key));
     }
 
+    /// Shows no value at all, so that tests find who relies on one.
+    fn next_key(&mut self) {
+        self.next();
+        if let Some((_, value)) = &mut self.at {
+            value.clear();
+        }
+    }
+
     fn prev(&mut self) {
         let (key, _) = self.at.take().expect("prev is called on a valid iterator");
         self.last_in(Bound::Excluded(&key));

@@ -131,6 +131,10 @@ pub trait EngineIter {
     fn seek_to_last(&mut self);
     /// Moves on.
     fn next(&mut self);
+    /// Moves on for the key alone: a value that would take time to read may be shown as empty. Seeking its key reads it.
+    fn next_key(&mut self) {
+        self.next();
+    }
     /// Moves back.
     fn prev(&mut self);
     /// Whether positioned at an entry. False at either end and after an error: see

@@ -49,6 +49,10 @@ const WRITE_BUFFER_BYTES: usize = 1 << 30;
 /// Memtables that may exist at once, the active one included.
 const WRITE_BUFFERS: i32 = 8;
 
+/// Values of `lock` from this size on, as blocks of intents are, lie apart from their keys once they are flushed: who passes keys alone does
+/// not read them ([`EngineIter::next_key`]), nor do compactions.
+const APART_BYTES: u64 = 4 << 10;
+
 /// A storage engine on RocksDB.
 pub struct RocksEngine {
     /// Handles into `db`, in the order of [`Cf`]; see [`RocksEngine::handle`].
@@ -602,7 +606,7 @@ impl Engine for RocksEngine {
         let unmerged = Cf::ALL.map(|cf| self.int_property(cf, "rocksdb.num-files-at-level0"));
         EngineStats {
             memtable_bytes: sum("rocksdb.cur-size-all-mem-tables"),
-            table_bytes: sum("rocksdb.live-sst-files-size"),
+            table_bytes: sum("rocksdb.live-sst-files-size") + sum("rocksdb.live-blob-file-size"),
             unmerged_tables: unmerged.into_iter().max().unwrap_or(0),
         }
     }
@@ -785,6 +789,11 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
             table.set_bloom_filter(10.0, false);
             family.set_arena_block_size(64 << 10);
             family.add_compact_on_deletion_collector_factory(128, 64, 0.5);
+            // Such a file goes when the last of its intents has. They all go, so none is worth moving.
+            family.set_enable_blob_files(true);
+            family.set_min_blob_size(APART_BYTES);
+            family.set_blob_compression_type(DBCompressionType::Lz4);
+            family.set_blob_cache(cache);
             family.set_periodic_compaction_seconds(24 * 3600);
         }
         Cf::Local => {

@@ -4,8 +4,8 @@
 // Here the sources are read directly. One of them is passed as far as none of the others has anything, which is mostly a
 // whole table, and what is passed is handed over in pages. Entries are seen exactly as RocksDB's iterator sees them: as of one
 // sequence number, the newest version of each key, unless it is a deletion. Where a span was removed, RocksDB's iterator,
-// which passes it at once, goes on from there, and so it does for all that goes backwards or to a certain key. Both read the
-// same state of the tables, whatever is compacted meanwhile.
+// which passes it at once, goes on from there. So it does from a value that lies apart from its key (a blob), and for all that
+// goes backwards or to a certain key. Both read the same state of the tables, whatever is compacted meanwhile.
 
 #include <algorithm>
 #include <cstring>
@@ -131,8 +131,8 @@ class Run {
 
   const Status& status() const { return status_; }
 
-  // A span that was removed begins here.
-  bool is_at_removed() const { return is_at_removed_; }
+  // RocksDB's iterator has to go on from the last key: a span that was removed begins there, or its value lies apart.
+  bool hands_over() const { return hands_over_; }
   Slice last_key() const { return last_; }
 
   Page Next() {
@@ -183,9 +183,10 @@ class Run {
       key_bytes += key.size();
       last_ = Slice(copy, key.size());
       has_last_ = true;
-      if (!removed_.IsEmpty() &&
-          removed_.ShouldDelete(ParsedInternalKey(last_, sequence, type), RangeDelPositioningMode::kForwardTraversal)) {
-        is_at_removed_ = true;
+      if (type == kTypeBlobIndex ||
+          (!removed_.IsEmpty() &&
+           removed_.ShouldDelete(ParsedInternalKey(last_, sequence, type), RangeDelPositioningMode::kForwardTraversal))) {
+        hands_over_ = true;
         least_ = nullptr;
         break;
       }
@@ -369,7 +370,7 @@ class Run {
   Slice last_;
   bool has_last_ = false;
   std::string before_;
-  bool is_at_removed_ = false;
+  bool hands_over_ = false;
   // Passed one by one since an entry was shown.
   size_t versions_ = 0;
   std::unique_ptr<char[]> keys_;
@@ -397,8 +398,9 @@ struct cairn_iterator {
     return *plain;
   }
 
-  Page Show() {
-    if (!plain->Valid()) {
+  // A value that lies apart is empty unless it `reads_apart`.
+  Page Show(bool reads_apart = true) {
+    if (!plain->Valid() || (reads_apart && !plain->PrepareValue())) {
       return Page{nullptr, 0};
     }
     const Slice key = plain->key(), value = plain->value();
@@ -407,12 +409,12 @@ struct cairn_iterator {
   }
 
   // Entries before an error are shown before it.
-  Page NextOfRun() {
+  Page NextOfRun(bool reads_apart = true) {
     Page page = run->Next();
-    if (page.count == 0 && run->is_at_removed() && run->status().ok()) {
+    if (page.count == 0 && run->hands_over() && run->status().ok()) {
       const std::string key = run->last_key().ToString();
       Plain().Seek(key);
-      return Show();
+      return Show(reads_apart);
     }
     return page;
   }
@@ -440,6 +442,8 @@ cairn_iterator* cairn_iterator_open(rocksdb_t* db, rocksdb_column_family_handle_
   }
   state.options.verify_checksums = true;
   state.options.fill_cache = fill_cache;
+  // `Show` says which values that lie apart are read.
+  state.options.allow_unprepared_value = true;
   state.options.io_activity = Env::IOActivity::kDBIterator;
   // In this order: what is compacted in between could lack what the sequence number is to see.
   state.version = state.data->GetReferencedSuperVersion(state.db);
@@ -478,12 +482,12 @@ Page cairn_iterator_seek_for_prev(cairn_iterator* iterator, const char* key, siz
 }
 
 // The entries behind those of the page before.
-Page cairn_iterator_next(cairn_iterator* iterator) {
+Page cairn_iterator_next(cairn_iterator* iterator, bool reads_apart) {
   if (iterator->run != nullptr) {
-    return iterator->NextOfRun();
+    return iterator->NextOfRun(reads_apart);
   }
   iterator->plain->Next();
-  return iterator->Show();
+  return iterator->Show(reads_apart);
 }
 
 // The entry before the one with this key.

@@ -51,7 +51,7 @@ unsafe extern "C" {
     fn cairn_iterator_last(iterator: *mut Raw) -> Page;
     fn cairn_iterator_seek(iterator: *mut Raw, key: *const u8, key_len: usize) -> Page;
     fn cairn_iterator_seek_for_prev(iterator: *mut Raw, key: *const u8, key_len: usize) -> Page;
-    fn cairn_iterator_next(iterator: *mut Raw) -> Page;
+    fn cairn_iterator_next(iterator: *mut Raw, reads_apart: bool) -> Page;
     fn cairn_iterator_prev(iterator: *mut Raw, key: *const u8, key_len: usize) -> Page;
     fn cairn_iterator_error(iterator: *const Raw) -> *mut c_char;
 }
@@ -105,6 +105,21 @@ impl<'a> RocksIter<'a> {
         self.superseded = Some(count);
         self
     }
+
+    /// Moves on. A value that lies apart from its key is empty unless it `reads_apart`.
+    #[inline]
+    fn advance(&mut self, reads_apart: bool) {
+        match self.page.count {
+            0 => {}
+            // SAFETY: the iterator is open, and the page before is forgotten.
+            1 => self.page = unsafe { cairn_iterator_next(self.raw.as_ptr(), reads_apart) },
+            count => {
+                // SAFETY: the page has another entry.
+                let entries = unsafe { self.page.entries.add(1) };
+                self.page = Page { entries, count: count - 1 };
+            }
+        }
+    }
 }
 
 impl Drop for RocksIter<'_> {
@@ -137,14 +152,11 @@ impl EngineIter for RocksIter<'_> {
 
     #[inline]
     fn next(&mut self) {
-        match self.page.count {
-            0 => {}
-            1 => self.page = unsafe { cairn_iterator_next(self.raw.as_ptr()) },
-            count => {
-                let entries = unsafe { self.page.entries.add(1) };
-                self.page = Page { entries, count: count - 1 };
-            }
-        }
+        self.advance(true);
+    }
+
+    fn next_key(&mut self) {
+        self.advance(false);
     }
 
     fn prev(&mut self) {

@@ -232,6 +232,11 @@ impl EngineIter for TracedIter<'_> {
         self.moved();
     }
 
+    fn next_key(&mut self) {
+        self.inner.next_key();
+        self.moved();
+    }
+
     fn prev(&mut self) {
         self.inner.prev();
         self.moved();

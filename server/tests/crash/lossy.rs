@@ -263,7 +263,8 @@ fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
         for entry in fs::read_dir(from)? {
             let name = entry?.file_name();
             let target = to.join(&name);
-            if name.to_string_lossy().ends_with(".sst") && !target.exists() {
+            if [".sst", ".blob"].iter().any(|kind| name.to_string_lossy().ends_with(kind)) && !target.exists()
+            {
                 match fs::hard_link(from.join(&name), target) {
                     // A compaction has just removed it.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
