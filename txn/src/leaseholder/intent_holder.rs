@@ -83,7 +83,8 @@ pub struct IntentHolder {
     status: Mutex<Status>,
     /// Smallest and largest key with an intent.
     bounds: RwLock<Option<(Bytes, Bytes)>>,
-    /// Blocks of intents: first and last key. A split of ranges may have made several of one.
+    /// Blocks of intents: first and last key. A split of ranges may have made several of one, and one of an earlier leaseholder may be
+    /// taken to reach up to the next.
     blocks: RwLock<BTreeMap<Bytes, Bytes>>,
     /// Sequence numbers that were rolled back, both ends included; set when it commits.
     ignored: OnceLock<Vec<(SeqNum, SeqNum)>>,
@@ -446,7 +447,7 @@ fn apart(key: &Bytes) -> Bytes {
     Bytes::copy_from_slice(key)
 }
 
-/// First and last key of what an earlier leaseholder has left in `spans`, each of which ends right [`behind`] a key. That end must not
+/// First and last key of what an earlier leaseholder has left in `spans`, the last of which ends right [`behind`] a key. That end must not
 /// be taken for a key: a span up to behind it lacks the intents of the last one ([`cairn_kv::version::physical_end`]).
 fn ends(spans: &[(Bytes, Bytes)]) -> Option<(Bytes, Bytes)> {
     let ((low, _), (_, end)) = (spans.first()?, spans.last()?);

@@ -5,6 +5,9 @@
 //! aborted), and resolution by span ends them, in the order of their commits: blocks of intents may lie on those of an
 //! earlier transaction. Then the records that are left are removed.
 //!
+//! The pass reads no block that another one of the same transaction and table follows: it is taken to reach up to that one. So its time goes by the
+//! number of entries, and not by their rows.
+//!
 //! What a large one has committed is not waited for: reads take its intents for versions ([`super::intent_holder`]), as they did
 //! before the stop, and it is resolved in the background.
 //!
@@ -21,7 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::effects::VersionWrite;
-use cairn_kv::engine::Cf;
+use cairn_kv::engine::{Cf, EngineIter};
 use cairn_kv::mvcc::{self, Strength, TxnId, block};
 use cairn_kv::version::{in_span, physical_end};
 use cairn_kv::{Timestamp, local_keys};
@@ -43,16 +46,18 @@ const KEYS_OF_A_BLOCK: usize = 512;
 /// What a transaction has left.
 pub struct Unfinished {
     identity: TxnIdentity,
-    /// Where its intents are: each ends right behind a key.
+    /// Where its intents are: the last one ends right behind a key.
     pub spans: Vec<(Bytes, Bytes)>,
     in_span: usize,
     /// Some of their keys.
     pub samples: Vec<Bytes>,
     /// Keys and bytes since the last of these.
     unsampled: (usize, usize),
-    /// First and last key of its blocks.
+    /// Of each of its blocks the first key, and the last one or the first of the next block.
     pub blocks: Vec<(Bytes, Bytes)>,
-    /// Where no record here says how it has ended: its keys, unless there are many, and the highest timestamp that it has written them at.
+    /// First key of the block that was found last, until it is known how far that reaches.
+    open_block: Option<Bytes>,
+    /// Where no record here says how it has ended: its keys, unless there are many, and the highest timestamp of the entries that were read.
     in_doubt: Option<(Vec<Bytes>, Timestamp)>,
 }
 
@@ -60,6 +65,57 @@ impl Unfinished {
     /// Whether it is ended by more than one command, or may lie on what others have left.
     fn is_large(&self) -> bool {
         self.spans.len() > 1 || !self.blocks.is_empty()
+    }
+
+    /// Adds an entry at `key` that reaches up to `end`, with what it counts for.
+    fn add(&mut self, key: &[u8], end: Bytes, (keys, bytes): (usize, usize)) {
+        if let Some((doubted, _)) = &mut self.in_doubt
+            && self.spans.len() <= 1
+        {
+            doubted.push(Bytes::copy_from_slice(key));
+        }
+        match self.spans.last_mut() {
+            // What its keys have beside a block is resolved with that.
+            Some((_, last_end)) if self.in_span < RESOLVE_KEYS || key < &last_end[..] => {
+                *last_end = end.max(last_end.clone());
+            }
+            _ => {
+                self.in_span = 0;
+                self.spans.push((Bytes::copy_from_slice(key), end));
+            }
+        }
+        self.in_span += keys;
+        self.unsampled = (self.unsampled.0 + keys, self.unsampled.1 + bytes);
+        if self.unsampled.0 >= SAMPLE_KEYS || self.unsampled.1 >= SAMPLE_BYTES {
+            self.unsampled = (0, 0);
+            self.samples.push(Bytes::copy_from_slice(key));
+        }
+    }
+
+    /// The same of a block, which is a sample whatever its bytes.
+    fn add_block(&mut self, first: Bytes, last: Bytes, end: Bytes) {
+        self.add(&first, end, (KEYS_OF_A_BLOCK, 0));
+        self.blocks.push((first, last));
+    }
+
+    /// Adds the block at `first` by reading it; `iter` stands there then.
+    fn read_block(&mut self, iter: &mut dyn EngineIter, first: Bytes) -> Result<(), TxnError> {
+        let stored = mvcc::lock_key(&first, Strength::Block, &self.identity.txn_id);
+        let value = value_at(iter, &stored)?;
+        self.note_write_ts(&stored, value)?;
+        let last = block::last_key(&stored, &Bytes::copy_from_slice(value))?;
+        let end = behind(&last).into();
+        self.add_block(first, last, end);
+        Ok(())
+    }
+
+    /// It commits at or above the timestamp of each of its entries.
+    fn note_write_ts(&mut self, stored: &[u8], value: &[u8]) -> Result<(), TxnError> {
+        if let Some((_, write_ts)) = &mut self.in_doubt {
+            let value = mvcc::decode_lock_value(stored, Bytes::copy_from_slice(value))?;
+            *write_ts = Timestamp(value.write_ts).max(*write_ts);
+        }
+        Ok(())
     }
 }
 
@@ -233,17 +289,21 @@ fn find_in(
     found: &mut BTreeMap<TxnId, Unfinished>,
 ) -> Result<(), TxnError> {
     let mut iter = leaseholder.engine().iter(Cf::Lock, start, &physical_end(end))?;
+    let mut stored = Vec::new();
     iter.seek_to_first();
     while iter.valid() {
-        let (key, strength, txn_id) = mvcc::parse_lock_key(iter.key())?;
+        stored.clear();
+        stored.extend_from_slice(iter.key());
+        let (key, strength, txn_id) = mvcc::parse_lock_key(&stored)?;
         if !in_span(key, start, end) {
-            iter.next();
+            iter.next_key();
             continue;
         }
         let unfinished = match found.entry(txn_id) {
             std::collections::btree_map::Entry::Occupied(occupied) => occupied.into_mut(),
             std::collections::btree_map::Entry::Vacant(vacant) => {
-                let value = mvcc::decode_lock_value(key, Bytes::copy_from_slice(iter.value()))?;
+                let value = Bytes::copy_from_slice(value_at(&mut *iter, &stored)?);
+                let value = mvcc::decode_lock_value(key, value)?;
                 let is_in_doubt = !leaseholder.has_key(&value.anchor) || staging.contains_key(&txn_id);
                 let identity =
                     TxnIdentity { txn_id, anchor: value.anchor, start_ts: Timestamp(value.start_ts) };
@@ -255,40 +315,44 @@ fn find_in(
                     samples: Vec::new(),
                     unsampled: (0, 0),
                     blocks: Vec::new(),
+                    open_block: None,
                 })
             }
         };
-        if let Some((keys, write_ts)) = &mut unfinished.in_doubt {
-            let value = mvcc::decode_lock_value(key, Bytes::copy_from_slice(iter.value()))?;
-            *write_ts = Timestamp(value.write_ts).max(*write_ts);
-            if unfinished.spans.len() <= 1 {
-                keys.push(Bytes::copy_from_slice(key));
+        if let Some(first) = unfinished.open_block.take() {
+            if strength == Strength::Block && first.get(..block::COMMON) == key.get(..block::COMMON) {
+                // Blocks of one transaction do not overlap.
+                let next = Bytes::copy_from_slice(key);
+                unfinished.add_block(first, next.clone(), next);
+            } else {
+                unfinished.read_block(&mut *iter, first)?;
+                // Back to where the pass is.
+                value_at(&mut *iter, &stored)?;
             }
         }
-        let (mut end, mut keys) = (Bytes::from(behind(key)), 1);
         if strength == Strength::Block {
-            let last = block::last_key(iter.key(), &Bytes::copy_from_slice(iter.value()))?;
-            (end, keys) = (behind(&last).into(), KEYS_OF_A_BLOCK);
-            unfinished.blocks.push((Bytes::copy_from_slice(key), last));
+            unfinished.open_block = Some(Bytes::copy_from_slice(key));
+        } else {
+            let value = value_at(&mut *iter, &stored)?;
+            unfinished.note_write_ts(&stored, value)?;
+            unfinished.add(key, behind(key).into(), (1, value.len()));
         }
-        match unfinished.spans.last_mut() {
-            // What its keys have beside a block is resolved with that.
-            Some((_, last_end)) if unfinished.in_span < RESOLVE_KEYS || key < &last_end[..] => {
-                *last_end = end.max(last_end.clone());
-            }
-            _ => {
-                unfinished.in_span = 0;
-                unfinished.spans.push((Bytes::copy_from_slice(key), end));
-            }
-        }
-        unfinished.in_span += keys;
-        let (unsampled, bytes) = &mut unfinished.unsampled;
-        (*unsampled, *bytes) = (*unsampled + keys, *bytes + iter.value().len());
-        if *unsampled >= SAMPLE_KEYS || *bytes >= SAMPLE_BYTES {
-            unfinished.unsampled = (0, 0);
-            unfinished.samples.push(Bytes::copy_from_slice(key));
-        }
-        iter.next();
+        iter.next_key();
     }
-    Ok(iter.status()?)
+    iter.status()?;
+    for unfinished in found.values_mut() {
+        if let Some(first) = unfinished.open_block.take() {
+            unfinished.read_block(&mut *iter, first)?;
+        }
+    }
+    Ok(())
+}
+
+/// The value of an entry that `iter` has come to or passed; it stands there then. None of `lock` is empty but one that was left unread.
+fn value_at<'a>(iter: &'a mut dyn EngineIter, stored: &[u8]) -> Result<&'a [u8], TxnError> {
+    if iter.entry().is_none_or(|(at, value)| at != stored || value.is_empty()) {
+        iter.seek(stored);
+        iter.status()?;
+    }
+    Ok(iter.value())
 }
