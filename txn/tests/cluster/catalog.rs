@@ -1,6 +1,7 @@
 //! Locks on objects of a catalog, and the watch, where its tables are led by other nodes than itself.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_kv::sim::Link;
 use cairn_txn::LockStrength::{AccessShare, RowExclusive, SchemaChange, Share, ShareUpdateExclusive};
@@ -389,6 +390,78 @@ fn a_schema_change_waits_for_a_dead_leaseholder_less_than_a_second() {
             assert!(matches!(select(&dbs[1], Isolation::Serializable, planned).await, Err(TxnError::Stale)));
         });
     }
+}
+
+/// For how long a table is waited for that a node `has` locked when it is cut off, or goes deaf; if it `is_queued` it has only asked.
+fn wait_for_silent(is_deaf: bool, (has, is_queued): (LockStrength, bool), wanted: LockStrength) -> u64 {
+    let cluster = Cluster::new(3, config(Faults::default()));
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let silent = (leader + 1) % NODES;
+        let (db, remote) = (cluster.db(leader).expect("it runs"), cluster.db(silent).expect("it runs"));
+        let (mut before, mut txn) = (begin(&db, 1), begin(&remote, 2));
+        if is_queued {
+            before.lock(TABLE.as_bytes(), wanted).await.expect("free");
+        }
+        let waits = async {
+            cluster.sleep_ms(300).await;
+            if is_deaf {
+                for from in [leader, (leader + 2) % NODES] {
+                    cluster.network.set_link(id(from), id(silent), Link { cut: true, ..Link::default() });
+                }
+            } else {
+                cluster.isolate(silent);
+            }
+            let (begun, lock_timeout) = (cluster.now_ms(), Some(Duration::from_secs(5)));
+            let mut other = db.begin(TxnOptions { session: 3, lock_timeout, ..TxnOptions::default() });
+            other.lock(TABLE.as_bytes(), wanted).await.expect("granted");
+            other.rollback().await;
+            cluster.network.heal();
+            cluster.now_ms() - begun
+        };
+        let (locked, waited) = futures_util::join!(txn.lock(TABLE.as_bytes(), has), waits);
+        assert_eq!(locked.is_err(), is_queued, "{locked:?}");
+        let goes_on = async {
+            locked?;
+            txn.put(bytes("m"), bytes("1")).await?;
+            txn.commit().await
+        };
+        let outcome = goes_on.await;
+        assert!(matches!(outcome, Err(TxnError::Retry { .. })), "others have had the table: {outcome:?}");
+        waited
+    })
+}
+
+#[test]
+fn a_silent_node_keeps_no_table_from_others() {
+    for is_deaf in [false, true] {
+        for (has, is_queued, wanted) in [
+            (RowExclusive, false, SchemaChange),
+            (SchemaChange, false, RowExclusive),
+            (SchemaChange, true, RowExclusive),
+        ] {
+            let waited = wait_for_silent(is_deaf, (has, is_queued), wanted);
+            assert!((300..800).contains(&waited), "{is_deaf} {has:?} {is_queued}: {waited} ms");
+        }
+    }
+}
+
+/// What is done under an advisory lock may lie outside the database, where no commit finds out that it was lost.
+#[test]
+fn a_silent_node_keeps_other_objects_until_it_is_taken_for_dead() {
+    let cluster = Cluster::new(3, config(Faults::default()));
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let silent = (leader + 1) % NODES;
+        let (db, remote) = (cluster.db(leader).expect("it runs"), cluster.db(silent).expect("it runs"));
+        let (mut holder, mut other) = (begin(&remote, 1), begin(&db, 2));
+        holder.lock(b"y", LockStrength::Exclusive).await.expect("free");
+        cluster.isolate(silent);
+        let begun = cluster.now_ms();
+        other.lock(b"y", LockStrength::Exclusive).await.expect("granted");
+        let waited = cluster.now_ms() - begun;
+        assert!(waited > 1_800, "{waited} ms");
+    });
 }
 
 #[test]
