@@ -1,8 +1,9 @@
-//! Gateways that are given up early, as others wait for rows that they have locked.
+//! Gateways that are given up early, as others wait for rows or tables that they have locked.
 //!
 //! A gateway that says nothing for [`super::tenure::SILENCE`] loses its sessions. That is long, since it has to be certain of them for as
 //! long as a new leaseholder takes to come ([`super::resume`]); and for all that time a dead node would keep a hot row from everybody.
 //! So one is *expelled* as soon as its store has lost this one's support, which takes half a second, if somebody waits for it.
+//! Not so for an advisory lock: what is done under that may lie outside the database, where no commit finds out that it was lost.
 //!
 //! It may live, and believe in its locks. So before they go the crew's log says that it is expelled, and **no later leaseholder goes on with
 //! sessions of that incarnation**. A node has one such mark in a crew, with the newest. Its snapshots stay readable for as long as ever.
@@ -20,19 +21,24 @@ use crate::wire::{Gateway, NodeId};
 use crate::{CancelToken, TxnError};
 
 impl Leaseholder {
-    /// Expels the gateways whose stores are silent, and for whose rows somebody waits. Returns whether any gateway has sessions.
+    /// Expels the gateways whose stores are silent, and for whom somebody waits. Returns whether any gateway has sessions.
     pub(super) async fn expel_the_silent(self: &Arc<Leaseholder>) -> bool {
         let gateways = self.gateways.with_sessions();
         for gateway in &gateways {
             let is_silent = gateway.node != self.store.identity().store && self.store.is_silent(gateway.node);
             if is_silent
-                && self.locks.is_awaited(gateway.node)
+                && self.is_awaited(gateway.node)
                 && let Err(error) = self.expel(*gateway).await
             {
                 tracing::debug!(node = gateway.node, %error, "a silent gateway keeps its locks for now");
             }
         }
         !gateways.is_empty()
+    }
+
+    /// Whether others wait for `node`, at a row or at an object of the catalog.
+    fn is_awaited(&self, node: NodeId) -> bool {
+        self.db.upgrade().is_some_and(|db| self.locks.is_awaited(node, |key| db.is_of_catalog(key)))
     }
 
     async fn expel(self: &Arc<Leaseholder>, gateway: Gateway) -> Result<(), TxnError> {

@@ -286,18 +286,16 @@ impl LockTable {
         between.any(|entry| entry.holders.iter().any(|hold| hold.who.owner != owner))
     }
 
-    /// Whether a transaction of another node waits for a row that one of `node` holds, or anybody for the end of its commit.
-    pub fn is_awaited(&self, node: NodeId) -> bool {
+    /// Whether a transaction of another node waits for one of `node`, at a row or at an object that `counts`; or anybody for the end
+    /// of its commit.
+    pub fn is_awaited(&self, node: NodeId, counts: impl Fn(&[u8]) -> bool) -> bool {
         let inner = self.inner.lock();
         if inner.outlasted.iter().any(|(holder, waiter)| holder.node == node && !waiter.is_closed()) {
             return true;
         }
         let keys: BTreeSet<&Bytes> = inner.waiting.keys.values().map(|(key, _)| key).collect();
-        keys.into_iter().filter_map(|key| inner.find(key, KeyHash::of(key))).any(|entry| {
-            !entry.is_object
-                && entry.holders.iter().any(|hold| hold.who.node == node)
-                && entry.queue.iter().any(|request| request.who.node != node)
-        })
+        let entries = keys.into_iter().filter_map(|key| inner.find(key, KeyHash::of(key)));
+        entries.filter(|entry| !entry.is_object || counts(&entry.key.0[..])).any(|entry| entry.awaits(node))
     }
 
     /// Lets go of one lock and wakes who may have it now. Not held: nothing happens.
@@ -486,6 +484,14 @@ impl Entry {
 
     fn admits(&self, owner: Owner, strength: LockStrength) -> bool {
         self.holders.iter().all(|hold| hold.who.owner == owner || !hold.strengths.exclude(strength))
+    }
+
+    /// Whether a request of another node stands behind `node`: which holds it, or has asked for an object before.
+    fn awaits(&self, node: NodeId) -> bool {
+        let mut queue = self.queue.iter().map(|request| request.who.node);
+        let is_before = self.holders.iter().any(|hold| hold.who.node == node)
+            || self.is_object && queue.any(|asker| asker == node);
+        is_before && queue.any(|asker| asker != node)
     }
 
     /// The first place in the queue behind holders that want more: they are served in order, too.
