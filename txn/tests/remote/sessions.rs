@@ -179,6 +179,25 @@ fn a_gateway_that_dies_leaves_nothing_behind() {
     }
 }
 
+/// Its client has canceled nothing.
+#[test]
+fn who_waits_when_its_gateway_is_taken_for_dead_may_try_again() {
+    let world = World::new(23);
+    let db = world.open(DbConfig::default());
+    let (line, runtime) = (Arc::clone(&world.line), Tasks(Arc::clone(&world.executor)));
+    world.executor.run(async move {
+        let local = line.server();
+        let (mut holder, mut txn) = (local.begin(TxnOptions::default()), db.begin(TxnOptions::default()));
+        holder.get_for_update(b"a").await.expect("free");
+        let gives_up = async {
+            runtime.sleep(Duration::from_millis(100)).await;
+            local.gateway_gone(db.gateway().expect("it is remote"));
+        };
+        let (found, ()) = futures_util::join!(txn.get_for_update(b"a"), gives_up);
+        assert!(matches!(found, Err(TxnError::Retry { .. })), "{found:?}");
+    });
+}
+
 #[test]
 fn a_node_that_starts_again_ends_what_it_had_begun() {
     let world = World::new(24);
