@@ -299,6 +299,25 @@ fn a_new_leaseholder_finds_blocks_without_reading_their_rows() {
     });
 }
 
+/// Nor does it wait until those of a transaction are gone that was lost with the lease: only who wants their keys does.
+#[test]
+fn a_new_leaseholder_serves_while_it_aborts_a_large_transaction() {
+    let cluster = Cluster::new(1, with_rows());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let _lost = lay_much(&cluster.db(leader).expect("it runs")).await;
+        let next = move_lease(&cluster, leader).await;
+        let db = cluster.db(next).expect("it runs");
+        assert_eq!(db.intent_holders(), 1);
+        assert_eq!(get(&db, "table4919").await.expect("get"), None);
+        put(&db, "table4918", "new").await.expect("it is free then");
+        cluster.sleep_ms(3_000).await;
+        assert_nothing_is_left(&*cluster.machines[next].engine, &db);
+        assert_eq!(get(&db, "first0000").await.expect("get"), None);
+        assert_eq!(get(&db, "table4918").await.expect("get"), Some(bytes("new")));
+    });
+}
+
 fn entries(keys: impl IntoIterator<Item = String>) -> Bytes {
     let mut entries = Vec::new();
     keys.into_iter().for_each(|key| Load::pack(&mut entries, key.as_bytes(), b"1"));
