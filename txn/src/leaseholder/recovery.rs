@@ -9,7 +9,7 @@
 //! number of entries, and not by their rows.
 //!
 //! What a large one has committed is not waited for: reads take its intents for versions ([`super::intent_holder`]), as they did
-//! before the stop, and it is resolved in the background.
+//! before the stop, and it is resolved in the background. On a cluster a large one is aborted there, too.
 //!
 //! Where only the lease has changed, other nodes' gateways may go on with transactions that have not committed
 //! ([`super::resume`]). Their intents stay.
@@ -174,6 +174,15 @@ pub async fn recover(
             taken_up.insert(txn_id);
             let elsewhere = others_need.map_or(Vec::new(), |record| record.spans.clone());
             take_up(leaseholder, unfinished, (commit_ts, ignored), elsewhere);
+            continue;
+        }
+        // Whoever meets them meanwhile waits. A store that is alone may be that of a stopped follower, whose debts must not find them.
+        if unfinished.is_large() && !leaseholder.store.is_alone() {
+            taken_up.insert(txn_id);
+            let Unfinished { identity, spans, samples, blocks, .. } = unfinished;
+            let holder =
+                leaseholder.holders.go_on(identity, nobody(leaseholder), (&spans[..], samples), blocks);
+            drop(leaseholder.abort_intents(&holder));
             continue;
         }
         let last = others_need.is_none().then(|| TxnRecord::remove(&unfinished.identity));
