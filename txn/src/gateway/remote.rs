@@ -841,7 +841,11 @@ impl RemoteSession {
         let mut call = std::pin::pin!(link.call(Some(&taken), request));
         tokio::select! {
             biased;
-            result = &mut call => return result,
+            result = &mut call => return match result {
+                // Not from here: the leaseholder has ended the session under it.
+                Err(Failed::With(TxnError::Canceled)) => Err(Failed::With(changed_leaseholder())),
+                result => result,
+            },
             () = cancel.canceled() => {}
         }
         let mut runs_out = link.store.env().runtime.sleep(CANCEL_FOR);
