@@ -127,6 +127,35 @@ impl Drop for Ended {
     }
 }
 
+/// Has the system prefer this thread to those of connections, each of which would get as much of the processors otherwise: on a busy machine
+/// every step of an election, of replication and of another node's request would wait for all of them.
+///
+/// It gets a larger share where that is allowed (`RLIMIT_NICE`); else it is only run sooner when it wakes, by Linux from 6.12 on. Threads that
+/// it starts get neither. See sched_setattr(2).
+fn take_precedence() {
+    /// About nine times the share.
+    const NICER_BY: i32 = -10;
+    /// The shortest that there is.
+    const SLICE_NANOS: u64 = 100_000;
+    let Ok(nice) = rustix::process::getpriority_process(None) else { return };
+    for sched_nice in [nice + NICER_BY, nice] {
+        let attributes = libc::sched_attr {
+            size: size_of::<libc::sched_attr>() as u32,
+            sched_policy: libc::SCHED_OTHER as u32,
+            sched_flags: libc::SCHED_FLAG_RESET_ON_FORK as u64,
+            sched_nice,
+            sched_priority: 0,
+            sched_runtime: SLICE_NANOS,
+            sched_deadline: 0,
+            sched_period: 0,
+        };
+        // SAFETY: it reads as many bytes of `attributes` as these say, and 0 is this thread.
+        if unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) } == 0 {
+            return;
+        }
+    }
+}
+
 impl Runtime for TokioRuntime {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let task = self.watched(name, task);
@@ -141,6 +170,7 @@ impl Runtime for TokioRuntime {
         let started =
             tokio::runtime::Builder::new_current_thread().enable_all().build().and_then(|runtime| {
                 let run = move || {
+                    take_precedence();
                     runtime.block_on(async {
                         tokio::select! {
                             biased;
@@ -180,5 +210,28 @@ impl Runtime for TokioRuntime {
                 failure.send_replace(Some(name));
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::{getpriority_process, setpriority_process};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dedicated_thread_takes_precedence_where_it_may_and_hands_none_on() {
+        let nice = || getpriority_process(None).expect("a thread may know its own");
+        let usual = nice();
+        let may = std::thread::spawn(move || setpriority_process(None, usual - 10).is_ok());
+        let expected = if may.join().expect("it ends") { (usual - 10).max(-20) } else { usual };
+        let (runtime, (tell, told)) = (TokioRuntime::current(), oneshot::channel());
+        let task = async move {
+            let started = std::thread::spawn(nice).join().expect("it ends");
+            tell.send((nice(), started)).expect("the test waits");
+        };
+        runtime.spawn_dedicated("test", Box::pin(task));
+        assert_eq!(told.await, Ok((expected, expected.max(0))));
+        runtime.stop().await;
     }
 }
