@@ -13,8 +13,8 @@ use crate::version::escape;
 use crate::{Error, Result, Timestamp};
 
 /// Newest store format that this binary reads and writes: layout of the families, of `local` keys
-/// and of version values.
-pub const STORE_FORMAT: u32 = 1;
+/// and of version values. Since 2 large values of `lock` may lie apart from their keys.
+pub const STORE_FORMAT: u32 = 2;
 
 const LAYOUT: u8 = 1;
 const VALUE_FORMAT: u8 = 1;

@@ -56,6 +56,26 @@ fn a_directory_is_opened_by_one_process() {
     open(dir.path()).unwrap();
 }
 
+/// So that an older binary refuses it, where it would take what it cannot read for corruption.
+#[test]
+fn an_older_store_gets_the_newest_format_when_it_is_opened_for_writing() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
+    let mut batch = WriteBatch::default();
+    batch.put(Cf::Local, STORE_FORMAT_KEY, 1u32.to_be_bytes().to_vec());
+    engine.write(&batch).unwrap();
+    engine.flush().unwrap();
+    drop(engine);
+    let format = || {
+        let mut value = Vec::new();
+        assert!(open_read_only(dir.path()).unwrap().get(Cf::Local, STORE_FORMAT_KEY, &mut value).unwrap());
+        u32::from_be_bytes(value.try_into().unwrap())
+    };
+    assert_eq!(format(), 1);
+    drop(open(dir.path()).unwrap());
+    assert_eq!(format(), STORE_FORMAT);
+}
+
 #[test]
 fn a_newer_store_is_refused() {
     let dir = tempfile::tempdir().unwrap();

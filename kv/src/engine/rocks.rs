@@ -236,12 +236,25 @@ impl RocksEngine {
         })
     }
 
-    /// Checks the store's format; gives a new store its format, durably, before anything else.
+    /// Checks the store's format; gives a new or an older store this binary's, durably, before anything else.
     fn check_format(&self) -> Result<()> {
         let mut value = Vec::new();
         if self.get(Cf::Local, local_keys::STORE_FORMAT_KEY, &mut value)? {
-            return local_keys::check_store_format(&value);
+            local_keys::check_store_format(&value)?;
+        } else {
+            self.check_empty()?;
         }
+        if self.read_only || value == local_keys::store_format_value() {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::default();
+        batch.put(Cf::Local, local_keys::STORE_FORMAT_KEY, local_keys::store_format_value());
+        self.write(&batch)?;
+        self.flush()
+    }
+
+    /// Of a store without a format.
+    fn check_empty(&self) -> Result<()> {
         for cf in Cf::ALL {
             let mut iter = self.iter(cf, &[], &[])?;
             iter.seek_to_first();
@@ -254,13 +267,7 @@ impl RocksEngine {
                 )));
             }
         }
-        if self.read_only {
-            return Ok(());
-        }
-        let mut batch = WriteBatch::default();
-        batch.put(Cf::Local, local_keys::STORE_FORMAT_KEY, local_keys::store_format_value());
-        self.write(&batch)?;
-        self.flush()
+        Ok(())
     }
 
     #[inline]

@@ -372,11 +372,11 @@ fn a_store_with_a_newer_format_inside_is_named() {
     let path = root.path().join("s");
     store::write(&path, &["apple"], true);
     let address = format!("127.0.0.1:{}", free_port());
-    let refused = || {
+    let refused = |known: u8| {
         let line =
             refused(&["--store", path.to_str().unwrap(), "--sql-addr", &address, "--http-addr", "none"]);
-        let told = "and this cairn knows formats up to 1: use a newer cairn";
-        assert!(line.contains("has format ") && line.ends_with(told), "{line}");
+        let told = format!("and this cairn knows formats up to {known}: use a newer cairn");
+        assert!(line.contains("has format ") && line.ends_with(&told), "{line}");
         for command in ["check", "open", "keys"] {
             let (success, text) = debug(&[command], &path);
             assert!(!success && text.contains("use a newer cairn"), "{text}");
@@ -395,13 +395,13 @@ fn a_store_with_a_newer_format_inside_is_named() {
         let engine = RocksEngine::open(&path.join("data"), &RocksOptions::default()).unwrap();
         let mut value = Vec::new();
         assert!(engine.get(Cf::Local, &key, &mut value).unwrap(), "{key:?}");
-        assert_eq!(std::mem::replace(&mut value[version_at], 7), 1, "{key:?}");
+        let known = std::mem::replace(&mut value[version_at], 7);
         let mut batch = WriteBatch::default();
         batch.put(Cf::Local, key, value);
         engine.write(&batch).unwrap();
         engine.flush().unwrap();
         drop(engine);
-        refused();
+        refused(known);
         fs::remove_dir_all(&path).unwrap();
         copy(&before, &path);
     }
@@ -415,7 +415,7 @@ fn a_store_with_a_newer_format_inside_is_named() {
     let sum = crc32c::crc32c(&bytes[..12]);
     bytes[12..16].copy_from_slice(&sum.to_le_bytes());
     fs::write(file, bytes).unwrap();
-    refused();
+    refused(1);
 }
 
 /// A key of `data` with its stored value.
