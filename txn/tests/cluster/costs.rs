@@ -170,6 +170,34 @@ fn many_crews_with_few_commits_each_are_told_more_seldom() {
     });
 }
 
+/// They are many where the cluster has too much to do already.
+#[test]
+fn those_who_wait_look_for_circles_together_and_node_by_node() {
+    const WAITING: u64 = 20;
+    let cluster = cluster();
+    cluster.run(async {
+        let (nodes, db) = lay_out(&cluster, true).await;
+        for crew in 1..6 {
+            cluster.split_apart(&bytes(&format!("m{crew}")), nodes.accounts).await;
+        }
+        cluster.sleep_ms(1_000).await;
+        let locks = async |session: u64, for_ms: u64| {
+            let mut txn = db.begin(TxnOptions { session, ..TxnOptions::default() });
+            txn.get_for_update(b"b").await.expect("it is free in the end");
+            cluster.sleep_ms(for_ms).await;
+            txn.rollback().await;
+        };
+        let others = async {
+            cluster.sleep_ms(10).await;
+            join_all((0..WAITING).map(|session| locks(session + 2, 0))).await;
+        };
+        let before = cluster.frames(nodes.gateway, nodes.accounts);
+        futures_util::join!(locks(1, 200), others);
+        let asked = cluster.frames(nodes.gateway, nodes.accounts) - before;
+        assert!(asked < WAITING, "{asked} requests");
+    });
+}
+
 #[test]
 fn who_wants_a_key_does_not_wait_for_others_to_share_its_end() {
     let cluster = cluster();
