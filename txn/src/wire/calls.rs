@@ -4,7 +4,8 @@
 //! other side says that the call is under way there, or that it does not know it (any more), and then the request is
 //! sent again. So a lost frame costs little, however long a call takes (it may wait for a lock), and a peer that says
 //! nothing at all for a while is given up. That a request may so be carried out more than once is no concern here:
-//! requests are made for it ([`crate::wire`]).
+//! requests are made for it ([`crate::wire`]). One frame pokes for all calls to a node, and their callers sleep on: many wait just when there is
+//! no processor to spare.
 //!
 //! An answer that nobody waits for is *held*, and goes with the next frame to that node: with what is said to a poke, if no other comes.
 //!
@@ -69,11 +70,11 @@ enum Kind {
     Ask = 1,
     /// What it came to.
     Answer = 2,
-    /// Is the call under way?
+    /// Are the calls under way?
     Poke = 3,
-    /// It is.
+    /// They are.
     UnderWay = 4,
-    /// It is not: it never came, or was answered.
+    /// They are not: they never came, or were answered.
     Unknown = 5,
 }
 
@@ -84,7 +85,7 @@ struct Frame {
     /// The caller's life.
     #[prost(fixed64, tag = "2")]
     life: u64,
-    /// The call.
+    /// The call that is asked or answered.
     #[prost(uint64, tag = "3")]
     call: u64,
     /// Request or answer.
@@ -93,6 +94,19 @@ struct Frame {
     /// Answers that were held.
     #[prost(message, repeated, tag = "5")]
     held: Vec<Frame>,
+    /// The calls that a poke is about, or what is said to one.
+    #[prost(uint64, repeated, tag = "6")]
+    poked: Vec<u64>,
+}
+
+impl Frame {
+    fn of_call(kind: Kind, (life, call): (u64, u64), body: Bytes) -> Frame {
+        Frame { kind: kind.into(), life, call, body, ..Frame::default() }
+    }
+
+    fn of_poked(kind: Kind, life: u64, poked: Vec<u64>) -> Frame {
+        Frame { kind: kind.into(), life, poked, ..Frame::default() }
+    }
 }
 
 /// How a request is carried out.
@@ -109,9 +123,8 @@ enum Manner {
 /// What the other side says of a call.
 enum Said {
     Answer(Bytes),
-    UnderWay,
     Unknown,
-    /// Nothing for a while.
+    /// Nothing for too long.
     Nothing,
 }
 
@@ -136,8 +149,10 @@ pub struct Calls {
 /// A call whose answer is awaited.
 struct Waiting {
     to: mpsc::UnboundedSender<Said>,
-    /// Monotonic time since when nothing was told.
-    since: u64,
+    node: NodeId,
+    /// Monotonic times at which it was last sent or poked for, and at which something was last said of it.
+    asked: u64,
+    heard: u64,
 }
 
 /// Calls that are carried out here: whose, of which life, their number.
@@ -172,7 +187,7 @@ impl Calls {
         let (env, begun, calls) = (self.env.clone(), Arc::clone(&self.begun), Arc::downgrade(self));
         let task = async move {
             while let Some(calls) = calls.upgrade() {
-                let is_waiting = calls.remind();
+                let is_waiting = calls.poke();
                 drop(calls);
                 if is_waiting {
                     env.runtime.sleep(LOOK_EVERY).await;
@@ -184,35 +199,45 @@ impl Calls {
         self.env.runtime.spawn("calls without answer", Box::pin(task));
     }
 
-    /// Tells those who wait that nothing has come for a while. Whether there are any.
-    fn remind(&self) -> bool {
+    /// Pokes for the calls that this is due for, and gives those up of which nothing is said. Whether any wait.
+    fn poke(&self) -> bool {
         let now = self.env.clock.monotonic_nanos();
-        let mut waiting = self.waiting.lock();
-        for Waiting { to, since } in waiting.values_mut() {
-            if now >= *since + POKE_EVERY.as_nanos() as u64 {
-                *since = now;
+        let mut due: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
+        let mut all = self.waiting.lock();
+        for (call, waiting) in all.iter_mut() {
+            if now < waiting.asked + POKE_EVERY.as_nanos() as u64 {
+                continue;
+            }
+            waiting.asked = now;
+            if now > waiting.heard + SILENCE.as_nanos() as u64 {
                 // Nobody may wait any more.
-                let _ = to.send(Said::Nothing);
+                let _ = waiting.to.send(Said::Nothing);
+            } else {
+                due.entry(waiting.node).or_default().push(*call);
             }
         }
-        !waiting.is_empty()
+        let is_waiting = !all.is_empty();
+        drop(all);
+        for (node, calls) in due {
+            self.send(node, Frame::of_poked(Kind::Poke, self.life, calls));
+        }
+        is_waiting
     }
 
-    fn send(&self, to: NodeId, kind: Kind, (life, call): (u64, u64), body: Bytes) {
-        let held = self.held.lock().remove(&to).unwrap_or_default();
-        let frame = Frame { kind: kind.into(), life, call, body, held };
+    fn send(&self, to: NodeId, mut frame: Frame) {
+        frame.held = self.held.lock().remove(&to).unwrap_or_default();
         self.env.transport.send(to, Channel::Request, frame.encode_to_vec().into());
     }
 
     /// Has an answer go with the next frame.
-    fn hold(&self, to: NodeId, (life, call): (u64, u64), body: Bytes) {
+    fn hold(&self, to: NodeId, answer: Frame) {
         let mut all = self.held.lock();
         let held = all.entry(to).or_default();
         if held.len() < MOST_HELD {
-            return held.push(Frame { kind: Kind::Answer.into(), life, call, body, held: Vec::new() });
+            return held.push(answer);
         }
         drop(all);
-        self.send(to, Kind::Answer, (life, call), body);
+        self.send(to, answer);
     }
 
     fn server(&self) -> Option<Arc<Db>> {
@@ -221,26 +246,40 @@ impl Calls {
 
     /// Takes a frame that is no request.
     fn take(&self, from: NodeId, frame: Frame) {
-        let (kind, name) = (frame.kind(), (frame.life, frame.call));
-        let said = match kind {
-            Kind::Poke => {
-                if let Some(server) = self.server() {
-                    server.heard(from);
+        // Sending fails where nobody waits any more.
+        match frame.kind() {
+            Kind::Poke => self.answer_poke(from, frame.life, frame.poked),
+            Kind::Answer if frame.life == self.life => {
+                if let Some(waiting) = self.waiting.lock().get(&frame.call) {
+                    let _ = waiting.to.send(Said::Answer(frame.body));
                 }
-                let is_known = self.served.lock().calls.contains_key(&(from, frame.life, frame.call));
-                let kind = if is_known { Kind::UnderWay } else { Kind::Unknown };
-                return self.send(from, kind, name, Bytes::new());
             }
-            Kind::Answer => Said::Answer(frame.body),
-            Kind::UnderWay => Said::UnderWay,
-            Kind::Unknown => Said::Unknown,
-            Kind::Ask | Kind::Unspecified => return,
-        };
-        if frame.life == self.life
-            && let Some(waiting) = self.waiting.lock().get(&frame.call)
-        {
-            // Nobody may wait any more.
-            let _ = waiting.to.send(said);
+            kind @ (Kind::UnderWay | Kind::Unknown) if frame.life == self.life => {
+                let (now, mut all) = (self.env.clock.monotonic_nanos(), self.waiting.lock());
+                for call in frame.poked {
+                    let Some(waiting) = all.get_mut(&call) else { continue };
+                    waiting.heard = now;
+                    if kind == Kind::Unknown {
+                        let _ = waiting.to.send(Said::Unknown);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn answer_poke(&self, from: NodeId, life: u64, poked: Vec<u64>) {
+        if let Some(server) = self.server() {
+            server.heard(from);
+        }
+        let served = self.served.lock();
+        let (under_way, unknown): (Vec<u64>, Vec<u64>) =
+            poked.into_iter().partition(|call| served.calls.contains_key(&(from, life, *call)));
+        drop(served);
+        for (kind, calls) in [(Kind::UnderWay, under_way), (Kind::Unknown, unknown)] {
+            if !calls.is_empty() {
+                self.send(from, Frame::of_poked(kind, life, calls));
+            }
         }
     }
 
@@ -263,13 +302,13 @@ impl Calls {
         let under_way = Serving { calls: Arc::clone(self), call };
         let (answer, manner) = answer_to(server, request);
         let task = async move {
-            let answer = answer.await;
+            let answer = Frame::of_call(Kind::Answer, name, answer.await);
             let calls = Arc::clone(&under_way.calls);
             drop(under_way);
             if manner == Manner::Unawaited {
-                calls.hold(from, name, answer);
+                calls.hold(from, answer);
             } else {
-                calls.send(from, Kind::Answer, name, answer);
+                calls.send(from, answer);
             }
         };
         Some((Box::pin(task), manner != Manner::Long))
@@ -294,30 +333,21 @@ impl Calls {
     async fn call_there(&self, node: NodeId, request: Bytes) -> Result<Bytes, CallError> {
         let name = (self.life, self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, mut said) = mpsc::unbounded_channel();
-        let mut heard = self.env.clock.monotonic_nanos();
+        let now = self.env.clock.monotonic_nanos();
         {
             let mut waiting = self.waiting.lock();
-            waiting.insert(name.1, Waiting { to: sender, since: heard });
+            waiting.insert(name.1, Waiting { to: sender, node, asked: now, heard: now });
             if waiting.len() == 1 {
                 self.begun.notify_one();
             }
         }
         let _waits = Waits { calls: self, call: name.1 };
-        self.send(node, Kind::Ask, name, request.clone());
         loop {
-            let said = said.recv().await.expect("its sender is known until this ends");
-            let now = self.env.clock.monotonic_nanos();
-            match said {
+            self.send(node, Frame::of_call(Kind::Ask, name, request.clone()));
+            match said.recv().await.expect("its sender is known until this ends") {
                 Said::Answer(answer) => return Ok(answer),
-                Said::UnderWay => heard = now,
-                Said::Unknown => {
-                    heard = now;
-                    self.send(node, Kind::Ask, name, request.clone());
-                }
-                Said::Nothing if now - heard > SILENCE.as_nanos() as u64 => {
-                    return Err(CallError::Unknown(format!("node {node} says nothing")));
-                }
-                Said::Nothing => self.send(node, Kind::Poke, name, Bytes::new()),
+                Said::Unknown => {}
+                Said::Nothing => return Err(CallError::Unknown(format!("node {node} says nothing"))),
             }
         }
     }

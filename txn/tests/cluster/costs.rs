@@ -172,7 +172,7 @@ fn many_crews_with_few_commits_each_are_told_more_seldom() {
 
 /// They are many where the cluster has too much to do already.
 #[test]
-fn those_who_wait_look_for_circles_together_and_node_by_node() {
+fn those_who_wait_ask_after_their_calls_and_look_for_circles_together() {
     const WAITING: u64 = 20;
     let cluster = cluster();
     cluster.run(async {
@@ -191,10 +191,15 @@ fn those_who_wait_look_for_circles_together_and_node_by_node() {
             cluster.sleep_ms(10).await;
             join_all((0..WAITING).map(|session| locks(session + 2, 0))).await;
         };
-        let before = cluster.frames(nodes.gateway, nodes.accounts);
-        futures_util::join!(locks(1, 200), others);
-        let asked = cluster.frames(nodes.gateway, nodes.accounts) - before;
-        assert!(asked < WAITING, "{asked} requests");
+        let counts = async {
+            let sent = || [nodes.first, nodes.accounts].map(|to| cluster.frames(nodes.gateway, to));
+            cluster.sleep_ms(30).await;
+            let before = sent();
+            cluster.sleep_ms(160).await;
+            [0, 1].map(|to| sent()[to] - before[to])
+        };
+        let ((), (), frames) = futures_util::join!(locks(1, 200), others, counts);
+        assert!(frames.iter().all(|count| *count < WAITING), "{frames:?}");
     });
 }
 
