@@ -25,7 +25,7 @@ use crate::gateway::participant::{LockingRead, Participant, Parts, Writes};
 use crate::gateway::read_set::ReadSet;
 use crate::gateway::references::Certain;
 use crate::gateway::rest::Rest;
-use crate::gateway::sides::Side;
+use crate::gateway::sides::{Side, refresh_all};
 use crate::gateway::turns::Prospects;
 use crate::leaseholder::admit::behind;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity, changed_leaseholder, concurrent_update};
@@ -754,11 +754,10 @@ impl Txn {
     pub async fn count_searches(&mut self, since: Timestamp) -> Result<(), TxnError> {
         let upto = self.read_ts;
         let (asking, mut sides) = self.sides();
-        for side in &mut sides {
-            if since < upto && !side.searched.is_empty() {
-                let mut none = ReadSet::default();
-                side.participant.refresh(&asking, [&mut *side.searched, &mut none], (since, upto)).await?;
-            }
+        if since < upto {
+            let searched: Vec<_> =
+                sides.iter_mut().map(|side| (&mut *side.participant, [&mut *side.searched])).collect();
+            refresh_all(&asking, searched, (since, upto)).await?;
         }
         for side in sides {
             side.earlier_reads.append(side.searched);

@@ -259,10 +259,10 @@ impl Here {
         Ok(())
     }
 
-    pub(super) async fn refresh(
+    pub(super) async fn refresh<const N: usize>(
         &self,
         asking: &Asking<'_>,
-        reads: [&mut ReadSet; 2],
+        reads: [&mut ReadSet; N],
         span: (Timestamp, Timestamp),
     ) -> Result<(), TxnError> {
         for reads in reads {

@@ -424,10 +424,10 @@ impl Participant {
     }
 
     /// Finds what was read at the first timestamp unchanged at the second one.
-    pub(crate) async fn refresh(
+    pub(crate) async fn refresh<const N: usize>(
         &mut self,
         asking: &Asking<'_>,
-        reads: [&mut ReadSet; 2],
+        reads: [&mut ReadSet; N],
         span: (Timestamp, Timestamp),
     ) -> Result<(), TxnError> {
         match self {

@@ -302,18 +302,27 @@ impl Txn {
     pub(crate) async fn refresh_sides(&mut self, upto: Timestamp) -> Result<(), TxnError> {
         let after = self.read_ts;
         let (asking, sides) = self.sides();
-        // All at once: a snapshot moves for each further crew that is read at.
-        let mut refreshes = Vec::new();
-        for side in sides {
-            let reads = [side.earlier_reads, side.reads];
-            if reads.iter().any(|reads| !reads.is_empty()) {
-                refreshes.push(side.participant.refresh(&asking, reads, (after, upto)));
-            }
-        }
-        join_all(refreshes).await.into_iter().collect::<Result<(), TxnError>>()?;
+        let reads: Vec<_> =
+            sides.into_iter().map(|side| (side.participant, [side.earlier_reads, side.reads])).collect();
+        refresh_all(&asking, reads, (after, upto)).await?;
         self.read_ts = upto;
         Ok(())
     }
+}
+
+/// Has participants refresh what was read at each. All at once: a snapshot moves for each further crew that is read at.
+pub(crate) async fn refresh_all<const N: usize>(
+    asking: &Asking<'_>,
+    all: Vec<(&mut Participant, [&mut ReadSet; N])>,
+    span: (Timestamp, Timestamp),
+) -> Result<(), TxnError> {
+    let mut refreshes = Vec::new();
+    for (participant, reads) in all {
+        if reads.iter().any(|reads| !reads.is_empty()) {
+            refreshes.push(participant.refresh(asking, reads, span));
+        }
+    }
+    join_all(refreshes).await.into_iter().collect()
 }
 
 /// The captain of a crew whose leaseholder is to draw a timestamp, and spans that this one must have for it.

@@ -606,10 +606,10 @@ impl There {
         Ok(())
     }
 
-    pub(super) async fn refresh(
+    pub(super) async fn refresh<const N: usize>(
         &mut self,
         asking: &Asking<'_>,
-        reads: [&mut ReadSet; 2],
+        reads: [&mut ReadSet; N],
         (after, upto): (Timestamp, Timestamp),
     ) -> Result<(), TxnError> {
         for reads in reads {
