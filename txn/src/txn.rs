@@ -1248,12 +1248,13 @@ impl Txn {
     /// Whether reads must be found unchanged when the timestamp moves.
     #[inline]
     pub fn remembers_reads(&self) -> bool {
-        self.options.isolation == Isolation::Serializable && self.options.as_of.is_none() && !self.passes_over
+        self.is_serializable() && !self.passes_over
     }
 
-    /// Whether they would have to, were they not those of a search.
-    pub(crate) fn remembers_searches(&self) -> bool {
-        self.passes_over && self.options.isolation == Isolation::Serializable && self.options.as_of.is_none()
+    /// Whether it is SERIALIZABLE, and reads the present.
+    #[inline]
+    pub(crate) fn is_serializable(&self) -> bool {
+        self.options.isolation == Isolation::Serializable && self.options.as_of.is_none()
     }
 
     /// The read timestamp, drawn now where it must be.

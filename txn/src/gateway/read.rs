@@ -264,7 +264,7 @@ impl Txn {
             self.reads.add_look(Look { start: start.clone(), end: end.clone(), at, seq });
         } else if self.passes_over() {
             self.searched_at.get_or_insert(self.read_ts);
-            if self.remembers_searches() {
+            if self.is_serializable() {
                 self.searched.add_span(start, end);
             }
         }
@@ -288,7 +288,7 @@ impl Txn {
                 self.reads.add_point(key, hash, found.stamp);
             } else if self.passes_over() {
                 self.searched_at.get_or_insert(self.read_ts);
-                if self.remembers_searches() {
+                if self.is_serializable() {
                     self.searched.add_point(key, hash, found.stamp);
                 }
             }
