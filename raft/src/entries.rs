@@ -264,6 +264,26 @@ impl RangeLog {
         }
     }
 
+    /// An entry that has left memory: the first of those that were `read` with an earlier one, or else from its segment. `None`: it
+    /// `is_sent`, and this batch has had its [`READ_BACK_BYTES`].
+    fn next_read_back(
+        &self,
+        index: u64,
+        read: &mut VecDeque<Entry>,
+        is_sent: bool,
+    ) -> raft::Result<Option<Entry>> {
+        if read.front().is_none_or(|next| next.index != index) {
+            if is_sent && self.live.read_back.load(Ordering::Relaxed) >= READ_BACK_BYTES {
+                return Ok(None);
+            }
+            *read = self.read_back(index).map_err(|reason| {
+                let what = format!("entry {index} of range {}: {reason}", self.range);
+                raft::Error::Store(StorageError::Other(what.into()))
+            })?;
+        }
+        Ok(Some(read.pop_front().expect("it is the first that was read")))
+    }
+
     /// Reads an entry back from its segment, and those that follow it in its record: that is read as a whole.
     fn read_back(&self, index: u64) -> Result<VecDeque<Entry>, String> {
         let position = self.indexed(index).ok_or("no such entry")?.position;
@@ -400,28 +420,19 @@ impl Storage for RangeLog {
         let (mut entries, mut size) = (Vec::with_capacity((high - low) as usize), 0u64);
         for index in low..high {
             let indexed = self.indexed(index).expect("bounds were checked");
-            let mut entry =
-                Entry { entry_type: indexed.entry_type, term: indexed.term, index, ..Entry::default() };
-            if complete || indexed.entry_type != EntryType::EntryNormal as i32 {
-                match &indexed.data {
-                    Some(data) => entry.data = data.clone(),
-                    None => {
-                        if read.front().is_none_or(|next| next.index != index) {
-                            if complete && self.live.read_back.load(Ordering::Relaxed) >= READ_BACK_BYTES {
-                                if entries.is_empty() {
-                                    return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
-                                }
-                                break;
-                            }
-                            read = self.read_back(index).map_err(|reason| {
-                                let what = format!("entry {index} of range {}: {reason}", self.range);
-                                raft::Error::Store(StorageError::Other(what.into()))
-                            })?;
-                        }
-                        entry = read.pop_front().expect("it is the first that was read");
+            let (entry_type, term) = (indexed.entry_type, indexed.term);
+            let bare = Entry { entry_type, term, index, ..Entry::default() };
+            let entry = match &indexed.data {
+                _ if !complete && entry_type == EntryType::EntryNormal as i32 => bare,
+                Some(data) => Entry { data: data.clone(), ..bare },
+                None => match self.next_read_back(index, &mut read, complete)? {
+                    Some(entry) => entry,
+                    None if entries.is_empty() => {
+                        return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
                     }
-                }
-            }
+                    None => break,
+                },
+            };
             size += 16 + entry.data.len() as u64;
             if size > max_size && !entries.is_empty() {
                 break;
