@@ -353,6 +353,33 @@ fn loads_outlive_the_lease() {
     }
 }
 
+/// Its transaction may have begun before the lease came, and go on.
+#[test]
+fn loads_outlive_the_lease_of_their_own_node() {
+    for seed in 0..12 {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let db = cluster.db(leader).expect("it runs");
+            let loads = async {
+                for part in 0..100 {
+                    let part = entries([format!("index{part:02}")]);
+                    db.load(part, true, None).await.expect("it is not there");
+                }
+            };
+            let leaves = async {
+                cluster.outside.executor.runtime().sleep(Duration::from_micros(20_000 + seed * 333)).await;
+                move_lease(&cluster, leader).await;
+            };
+            futures_util::join!(loads, leaves);
+            for part in 0..100 {
+                let found = get(&db, &format!("index{part:02}")).await.expect("get");
+                assert_eq!(found, Some(bytes("1")), "seed {seed}: {part}");
+            }
+        });
+    }
+}
+
 /// By then its keys are read and written like any.
 #[test]
 fn a_late_copy_of_a_load_takes_no_later_write_back() {
