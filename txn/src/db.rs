@@ -468,18 +468,22 @@ impl Db {
     ) -> Result<(), TxnError> {
         let others_upto = if others { self.now().await? } else { Timestamp::ZERO };
         for (captain, load) in self.load_by_crew(Load { ts: 0, entries })? {
-            match self.crew(captain).target() {
-                Target::Local(leaseholder) => {
-                    leaseholder.check_load(&load)?;
-                    leaseholder.load(load, others_upto, at).await?;
-                }
-                // Were it taken again, it could not tell by their time its own keys from the others.
-                Target::Remote(_) if others && at.is_some() => return Err(changed_leaseholder()),
-                Target::Remote(link) => {
-                    let load = Load { ts: at.map_or(0, |at| at.0), entries: load.entries };
-                    link.load(load, others_upto).await?;
+            let crew = self.crew(captain);
+            if let Some(leaseholder) = crew.leaseholder() {
+                leaseholder.check_load(&load)?;
+                match leaseholder.load(load.clone(), others_upto, at).await {
+                    Ok(()) => continue,
+                    // Whoever is next takes it.
+                    Err(_) if leaseholder.is_over() && !self.store.is_closed() => {}
+                    Err(error) => return Err(error),
                 }
             }
+            // Were it taken again, it could not tell by their time its own keys from the others.
+            if others && at.is_some() {
+                return Err(changed_leaseholder());
+            }
+            let load = Load { ts: at.map_or(0, |at| at.0), entries: load.entries };
+            crew.link.load(load, others_upto).await?;
         }
         Ok(())
     }
