@@ -1,8 +1,11 @@
 //! What many rows are read and changed by: helpers of a scan, changes in bulk, tables filled by the transaction that made
 //! them.
 
-use crate::nodes::{Client, with_node, with_nodes};
+use crate::cluster::{Cluster, NODES, id};
+use crate::nodes::{Client, config, with_node, with_nodes};
 use crate::sink::Texts;
+use cairn_raft::store::FIRST_RANGE;
+use cairn_sql::session::SqlNode;
 use cairn_sql::{Result, SqlState};
 use tokio::sync::oneshot;
 
@@ -54,6 +57,47 @@ fn a_table_without_keys_is_filled_at_another_node() {
         }
         client.0.close().await;
         other.0.close().await;
+    });
+}
+
+async fn move_lease(cluster: &Cluster, to: usize) {
+    let db = cluster.db(cluster.leader(1_000).await).expect("it leads");
+    db.relocate(FIRST_RANGE, id(to), &Default::default()).await.expect("moves");
+    assert_eq!(cluster.leader(1_000).await, to);
+}
+
+#[test]
+fn a_table_is_filled_while_the_lease_comes_to_its_node_and_leaves() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let gateway = (first + 1) % NODES;
+        let node = SqlNode::open(cluster.db(gateway).expect("it runs")).await.expect("opens");
+        let mut client = Client::new(&node, 1);
+        client.sql("BEGIN; CREATE TABLE t (k int, n int)").await;
+        for to in [gateway, first] {
+            client.copy("t", (0..1100).map(|k| (k, k))).await.expect("copied");
+            move_lease(&cluster, to).await;
+        }
+        client.sql("COMMIT").await;
+        assert_eq!(client.sql("SELECT count(*) FROM t").await, ["2200"]);
+    });
+}
+
+/// It cannot commit, and nothing keeps its table from being collected: what came behind that would stay.
+#[test]
+fn who_has_lost_his_locks_loads_no_more() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let node = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+        let mut client = Client::new(&node, 1);
+        client.sql("BEGIN; CREATE TABLE t (k int)").await;
+        client.sql("COPY t FROM STDIN").await;
+        client.0.copy_data("1\n".repeat(1100).as_bytes()).await.expect("they wait for more");
+        move_lease(&cluster, (first + 1) % NODES).await;
+        let failed = client.0.copy_done(&mut Texts::default()).await.err().map(|error| error.state());
+        assert_eq!(failed, Some(SqlState::SERIALIZATION_FAILURE));
     });
 }
 
