@@ -779,6 +779,21 @@ impl Txn {
         self.participant.is_lost() || self.aside.iter().any(|side| side.participant.is_lost())
     }
 
+    /// Fails where its locks are gone. For who takes no step for long, as while loading: locks outlive a lease only if one was taken under it
+    /// ([`crate::leaseholder::resume`]). Nobody is asked unless there is a new one.
+    pub async fn keep_locks(&mut self) -> Result<(), TxnError> {
+        if self.has_lost_locks() {
+            return Err(changed_leaseholder());
+        }
+        let (asking, sides) = self.sides();
+        for side in sides {
+            if let Some(there) = side.participant.there() {
+                there.keep_session(&asking, side.locks).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// `reads`: what is newest of the key is read next, at the snapshot. Where that is not drawn yet, it is drawn behind the
     /// lock.
     pub(crate) async fn lock_hashed(

@@ -143,6 +143,8 @@ impl Filling {
         if txn.may_have_touched(entries.keys()) {
             return txn.insert_new(entries.writes()).await;
         }
+        // Without them the table may be collected, and what came behind that would stay.
+        txn.keep_locks().await?;
         self.has_loaded = true;
         let at = txn.read_ts().await?;
         let mut rest = Merge::new(std::slice::from_ref(entries));

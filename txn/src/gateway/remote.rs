@@ -733,6 +733,12 @@ impl RemoteSession {
         self.is_lost
     }
 
+    /// Whether there is a lease under which it has taken no step: it would not go on under the next one.
+    pub fn is_behind(&self) -> bool {
+        let newest = self.link.newest_lease();
+        self.is_open() && self.link.sessions.lock().lease(self.txn.number) < newest
+    }
+
     /// Whether no step can follow.
     pub fn has_ended(&self) -> bool {
         self.is_over || self.is_lost

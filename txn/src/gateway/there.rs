@@ -522,6 +522,18 @@ impl There {
         self.step_as_planned(asking, locks, nothing(), planned).await.map(|_| ())
     }
 
+    /// Takes a step that does nothing, if none was taken under the newest lease.
+    pub(crate) async fn keep_session(
+        &mut self,
+        asking: &Asking<'_>,
+        locks: &mut HeldLocks,
+    ) -> Result<(), TxnError> {
+        if self.session.is_behind() {
+            self.step(asking, locks, nothing()).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn lock_objects(
         &mut self,
         asking: &Asking<'_>,
