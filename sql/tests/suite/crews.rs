@@ -105,6 +105,25 @@ fn sessions_do_not_begin_to_listen_one_after_the_other() {
 }
 
 #[test]
+fn vacuum_and_analyze_outlive_the_lease_of_their_node() {
+    for sql in ["VACUUM t", "VACUUM ANALYZE t", "ANALYZE t"] {
+        let cluster = Cluster::new(0, config());
+        cluster.run(async {
+            let [first, leads, other] = lead_apart(&cluster).await;
+            let (mut tender, mut holder) = (connect(&cluster, first).await, connect(&cluster, other).await);
+            holder.sql("BEGIN; LOCK TABLE t IN SHARE MODE").await;
+            let moves = async {
+                cluster.sleep_ms(20).await;
+                let db = cluster.db(first).expect("it runs");
+                db.relocate(FIRST_RANGE, id(leads), &Default::default()).await.expect("moves");
+                holder.sql("ROLLBACK").await;
+            };
+            futures_util::join!(tender.sql(sql), moves);
+        });
+    }
+}
+
+#[test]
 fn rights_and_table_locks_hold_at_the_leaseholder_of_the_table() {
     let cluster = Cluster::new(1, config());
     cluster.run(async {
