@@ -568,7 +568,11 @@ impl Db {
     ) -> Result<(), TxnError> {
         for (captain, spans) in self.by_crew(spans)? {
             match &self.crew(captain).target() {
-                Target::Local(leaseholder) => crate::garbage::collect(leaseholder, &spans, cancel).await?,
+                Target::Local(leaseholder) => {
+                    let collected = crate::garbage::collect(leaseholder, &spans, cancel).await;
+                    // However the end of a tenure was met, the next leaseholder can be asked.
+                    collected.map_err(|error| leaseholder.lease().err().unwrap_or(error))?;
+                }
                 Target::Remote(_) if cancel.is_canceled() => return Err(TxnError::Canceled),
                 Target::Remote(link) => {
                     let spans = spans.into_iter().map(|(start, end)| Span { start, end });

@@ -19,6 +19,9 @@ use crate::role::denied;
 use crate::storage::key;
 use crate::{Result, SqlError, SqlState};
 
+/// How often VACUUM and ANALYZE begin anew: a few times will do for leases that move, and each may read whole tables.
+const TRIES: u32 = 5;
+
 /// A table to look after.
 struct Tended {
     table: Arc<TableDesc>,
@@ -40,8 +43,21 @@ impl Session {
     /// VACUUM: garbage collection, which is always as thorough as FULL and FREEZE ask for. It counts the rows of tables that have
     /// statistics; with ANALYZE it makes those anew.
     pub(super) async fn vacuum(&mut self, vacuum: &Vacuum, sink: &mut dyn ResultSink) -> Result<()> {
-        let tending = Tending { what: "vacuum", skips_locked: vacuum.skip_locked, verbose: vacuum.verbose };
         self.check_alone("VACUUM")?;
+        let mut tries = 0;
+        loop {
+            match self.try_vacuum(vacuum, sink).await {
+                Err(error) if error.fields().retryable && tries < TRIES => tries += 1,
+                outcome => return outcome,
+            }
+            self.rollback().await;
+            self.pause(tries).await;
+        }
+    }
+
+    /// One attempt. Nothing of it does harm when it is done twice, as where a lease has moved.
+    async fn try_vacuum(&mut self, vacuum: &Vacuum, sink: &mut dyn ResultSink) -> Result<()> {
+        let tending = Tending { what: "vacuum", skips_locked: vacuum.skip_locked, verbose: vacuum.verbose };
         self.node.catch_up(&self.cancel).await?;
         let mut tables = self.tended(&vacuum.tables, tending, sink)?;
         // What its own snapshot would hold back is to go.
@@ -117,6 +133,20 @@ impl Session {
 
     /// ANALYZE: scans the tables and stores statistics.
     pub(super) async fn analyze(&mut self, analyze: &Analyze, sink: &mut dyn ResultSink) -> Result<()> {
+        // Else it is not for it alone to begin anew.
+        let is_alone = !self.in_block() && !self.routines.is_inside();
+        let mut tries = 0;
+        loop {
+            match self.try_analyze(analyze, sink).await {
+                Err(error) if is_alone && error.fields().retryable && tries < TRIES => tries += 1,
+                outcome => return outcome,
+            }
+            self.rollback().await;
+            self.pause(tries).await;
+        }
+    }
+
+    async fn try_analyze(&mut self, analyze: &Analyze, sink: &mut dyn ResultSink) -> Result<()> {
         let tending =
             Tending { what: "analyze", skips_locked: analyze.skip_locked, verbose: analyze.verbose };
         self.node.catch_up(&self.cancel).await?;
