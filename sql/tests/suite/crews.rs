@@ -123,6 +123,27 @@ fn vacuum_and_analyze_outlive_the_lease_of_their_node() {
     }
 }
 
+/// What is under way for one key is not cut short. If that is the last one, the statement has succeeded.
+#[test]
+fn who_is_told_that_a_split_or_merge_was_canceled_has_not_done_all() {
+    const RANGES: &str = "SELECT count(*) FROM cairn_internal.ranges";
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let mut client = connect(&cluster, first).await;
+        client.sql("CREATE TABLE u (id int PRIMARY KEY)").await;
+        for (verb, keys) in [("SPLIT", 1), ("MERGE", 1), ("SPLIT", 5), ("MERGE", 5)] {
+            let values = (0..keys).map(|key| format!("({key})")).collect::<Vec<_>>().join(", ");
+            let (sql, cancel) = (format!("ALTER TABLE u {verb} AT VALUES {values}"), client.0.cancel_token());
+            let (outcome, ()) = futures_util::join!(client.run(&sql), async { cancel.cancel() });
+            let ranges = client.sql(RANGES).await;
+            client.sql(&sql).await;
+            assert_eq!(outcome.is_ok(), ranges == client.sql(RANGES).await, "{sql}: {outcome:?}");
+            assert!(keys == 1 || outcome.is_err(), "{sql}");
+        }
+    });
+}
+
 #[test]
 fn rights_and_table_locks_hold_at_the_leaseholder_of_the_table() {
     let cluster = Cluster::new(1, config());
