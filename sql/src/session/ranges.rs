@@ -7,7 +7,7 @@ use cairn_kv::seam::NodeId;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Boundary, RangeId};
-use cairn_txn::Db;
+use cairn_txn::{Db, TxnError};
 
 use super::describe::text_column;
 use super::plan_cache::Executable;
@@ -144,7 +144,12 @@ impl Session {
             // From behind, so that each range changes its crew once.
             keys.sort_unstable_by(|a, b| b.cmp(a));
         }
+        // No rollback undoes what follows: a commit behind it would call canceled what is done.
+        self.commit().await?;
         for key in keys {
+            if self.cancel.is_canceled() {
+                return Err(TxnError::Canceled.into());
+            }
             if split.merges {
                 self.node.db().merge_until(&key, &self.cancel).await?;
             } else if split.apart {
