@@ -101,6 +101,22 @@ fn who_has_lost_his_locks_loads_no_more() {
     });
 }
 
+/// By itself it met the same wherever its commit had to lie above its snapshot.
+#[test]
+fn analyze_does_not_fail_for_rows_that_others_change() {
+    with_node(1, |_, node| async move {
+        let (mut client, mut rival) = (Client::new(&node, 1), Client::new(&node, 2));
+        client.sql("CREATE TABLE t (v int); CREATE TABLE u (id int PRIMARY KEY, v int)").await;
+        client.sql("INSERT INTO t VALUES (0); INSERT INTO u VALUES (1, 0)").await;
+        client.sql("BEGIN; ANALYZE t").await;
+        rival.sql("UPDATE t SET v = 1; UPDATE u SET v = 1").await;
+        // Its snapshot has to move.
+        client.sql("UPDATE u SET v = v + 1 WHERE id = 1; COMMIT").await;
+        client.0.close().await;
+        rival.0.close().await;
+    });
+}
+
 #[test]
 fn helpers_read_each_row_once_and_in_order() {
     for (seed, keys) in
