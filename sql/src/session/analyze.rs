@@ -146,11 +146,15 @@ impl Session {
             false => vec![table.clone()],
         };
         let rng = self.node.db().store().env().rng.clone();
+        let options = TxnOptions { isolation: Isolation::ReadCommitted, ..self.derived().view.beside() };
+        let mut beside = self.node.db().begin(options);
         let txn = self.txn.as_deref_mut().expect("the caller opened one");
         for part in &parts {
             txn.lock_relation(part.id, LockStrength::AccessShare).await?;
         }
-        txn.txn.begin_statement().await?;
+        // A sample need not be true at the commit, which would fail for any row that is changed. But no other transaction sees own writes.
+        let reader = if txn.txn.has_writes() { &mut txn.txn } else { &mut beside };
+        reader.begin_statement().await?;
         let mut sample = Sample { rows: Vec::new(), seen: 0, bytes: 0 };
         for part in parts.iter().filter(|part| !part.is_partitioned()) {
             let layout = TableLayout::new(part);
@@ -170,7 +174,7 @@ impl Session {
                     failure = sample.take(&*rng, &layout.row, &places, (key, value)).err();
                     failure.is_none()
                 };
-                let next = txn.txn.scan(&scan, &mut look).await?;
+                let next = reader.scan(&scan, &mut look).await?;
                 failure.map_or(Ok(()), Err)?;
                 rest = next.map(|start| Scan { start, ..scan });
             }
