@@ -39,12 +39,6 @@ use crate::{CancelToken, TxnError};
 /// For so long words are gathered.
 const GATHER_WORDS: Duration = Duration::from_millis(50);
 
-/// Each crew takes a request and an entry, however few its words are. So while they are for so many crews, and fewer than so many for
-/// each on average, they are gathered up to so many times as long: well within [`WORD_IS_DUE`].
-const MANY_CREWS: usize = 4;
-const FEW_WORDS: usize = 8;
-const MOST_GATHERINGS: u32 = 3;
-
 /// Who has intents waits so long for the word.
 pub(super) const WORD_IS_DUE: Duration = GATHER_WORDS.saturating_mul(5);
 
@@ -70,14 +64,6 @@ struct Shared {
 pub(super) struct Words(Mutex<BTreeMap<RangeId, Vec<Word>>>);
 
 type Word = (Conclude, oneshot::Sender<bool>);
-
-impl Words {
-    /// Whether many crews would be told of few commits each.
-    fn are_scattered(&self) -> bool {
-        let words = self.0.lock();
-        words.len() >= MANY_CREWS && words.values().map(Vec::len).sum::<usize>() < FEW_WORDS * words.len()
-    }
-}
 
 impl Leaseholder {
     /// Has versions, removals of intents and records applied by one entry: soon, or at once when somebody wants the keys, which are `latched`. Returns
@@ -181,12 +167,7 @@ impl Leaseholder {
         if is_first {
             let leaseholder = Arc::clone(self);
             let task = async move {
-                for _ in 0..MOST_GATHERINGS {
-                    leaseholder.store.env().runtime.sleep(GATHER_WORDS).await;
-                    if !leaseholder.words.are_scattered() {
-                        break;
-                    }
-                }
+                leaseholder.store.env().runtime.sleep(GATHER_WORDS).await;
                 let (leaseholder, words) = (&leaseholder, std::mem::take(&mut *leaseholder.words.0.lock()));
                 // To all at once: the entries of those that a node leads share a sync then.
                 let told = words.into_iter().map(|(captain, words)| async move {

@@ -135,41 +135,6 @@ fn what_follows_the_answer_to_commits_over_crews_is_shared() {
     });
 }
 
-/// Each of them takes a request and an entry for its words, however few these are.
-#[test]
-fn many_crews_with_few_commits_each_are_told_more_seldom() {
-    const CREWS: usize = 6;
-    const TURNS: usize = 24;
-    let cluster = cluster();
-    cluster.run(async {
-        let (nodes, db) = lay_out(&cluster, true).await;
-        for crew in 1..CREWS {
-            cluster.split_apart(&bytes(&format!("m{crew}")), nodes.accounts).await;
-        }
-        cluster.sleep_ms(1_000).await;
-        let commit = async |crew: usize, turn: usize| {
-            let mut txn = db.begin(TxnOptions::default());
-            for table in ["b", "m"] {
-                txn.put(bytes(&format!("{table}{crew} {turn}")), bytes("1")).await.expect("put");
-            }
-            txn.commit().await.expect("nobody is in its way");
-        };
-        let before = cluster.frames(nodes.first, nodes.accounts);
-        for turn in 0..TURNS {
-            join_all((0..CREWS).map(|crew| commit(crew, turn))).await;
-            // Longer than words for a few crews are gathered.
-            cluster.sleep_ms(60).await;
-        }
-        cluster.sleep_ms(300).await;
-        let between = cluster.frames(nodes.first, nodes.accounts) - before;
-        assert!(between <= (CREWS * TURNS * 2 / 3) as u64, "{between} requests between leaseholders");
-        for node in 0..NODES {
-            let db = cluster.db(node).expect("it runs");
-            assert_nothing_is_left(&**db.store().engine(), &db);
-        }
-    });
-}
-
 /// They are many where the cluster has too much to do already.
 #[test]
 fn those_who_wait_ask_after_their_calls_and_look_for_circles_together() {
