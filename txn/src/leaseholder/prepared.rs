@@ -678,7 +678,10 @@ impl Leaseholder {
             told.push(prepared);
         }
         for prepared in told {
-            self.unless_over(&never, prepared.has_ended()).await?;
+            // Else its record would go while it has intents here.
+            if !self.unless_over(&never, prepared.has_ended()).await? {
+                return Err(self.outcome_unknown());
+            }
         }
         self.confirm_newest(&never).await
     }
