@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::join_all;
 
 use crate::leaseholder::lock_table::LockEntry;
@@ -102,8 +103,15 @@ impl Looks {
 /// Asks all other nodes at once. One that does not answer in time is left out: it must not hide a circle among the others.
 async fn ask_others(db: &Db, patience: Duration) -> Vec<Option<Vec<Queue>>> {
     let (store, link) = (db.store(), &db.first.link);
-    let others = link.contacts().into_iter().filter(|node| *node != db.node && !store.is_silent(*node));
-    let asked = others.map(|node| async move {
+    // A dead node is not silent any more once it has lost its replicas. Who has the first range knows of all that have any.
+    let (known, knows_all) = (store.known(), store.ranges().get(FIRST_RANGE).is_some());
+    let mut others = link.contacts();
+    others.retain(|node| {
+        let mut replicas = known.iter().flat_map(|range| &range.replicas);
+        let may_lead = !knows_all || replicas.any(|replica| replica.store == *node);
+        may_lead && *node != db.node && !store.is_silent(*node)
+    });
+    let asked = others.into_iter().map(|node| async move {
         tokio::select! {
             biased;
             outcome = link.ask_node(node, Body::AskQueues(Draw {})) => match outcome {
