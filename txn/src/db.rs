@@ -371,8 +371,7 @@ impl Db {
                 return answer(Some(Outcome::Surveyed(self.surveyed(gateway.node, *digest))));
             }
             Some(Request { body: Some(Body::AskQueues(_)), .. }) => {
-                let queues = self.queues().into_iter().map(Into::into).collect();
-                return answer(Some(Outcome::Queues(Queues { queues })));
+                return answer(Some(Outcome::Queues(Queues::from(self.queues()))));
             }
             Some(Request { range, gateway, body: Some(Body::Tell(tell)), .. }) => {
                 self.store.hear_of_ranges(tell.ranges.clone());
