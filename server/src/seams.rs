@@ -137,6 +137,11 @@ fn take_precedence() {
     const NICER_BY: i32 = -10;
     /// The shortest that there is.
     const SLICE_NANOS: u64 = 100_000;
+    // SAFETY: it only asks, of this thread.
+    if unsafe { libc::sched_getscheduler(0) } != libc::SCHED_OTHER {
+        // Somebody has chosen how the process is scheduled.
+        return;
+    }
     let Ok(nice) = rustix::process::getpriority_process(None) else { return };
     for sched_nice in [nice + NICER_BY, nice] {
         let attributes = libc::sched_attr {
