@@ -154,6 +154,52 @@ fn a_gateway_without_a_replica_follows_a_lease_that_is_ceded_or_whose_holder_die
 }
 
 #[test]
+fn a_gateway_whose_replica_believes_in_a_dead_leader_stays_with_the_new_one() {
+    let cluster = five(0);
+    cluster.run(async {
+        seat_all(&cluster).await;
+        while cluster.server_of(b"k", 1_000).await != 4 {
+            cluster.cede_key(b"k", 4).await;
+            cluster.sleep_ms(5).await;
+        }
+        let gateway = cluster.db(0).expect("it runs");
+        let range = gateway.store().known().find(b"k").expect("it is known").range;
+        at(&cluster, 4, |db| async move { db.store().add_learner(range, id(0)).await }).await.expect("added");
+        cluster.sleep_ms(1_000).await;
+        // It does not hear that it is removed, and the next leader has nothing to say to it.
+        for node in 2..5 {
+            cluster.network.set_link(id(node), id(0), Link { cut: true, ..Link::default() });
+        }
+        let removed = at(&cluster, 4, |db| async move { db.store().remove_replica(range, id(0)).await });
+        removed.await.expect("removed");
+        cluster.sleep_ms(100).await;
+        cluster.crash(4);
+        cluster.network.heal();
+        let server = cluster.db(cluster.server_of(b"k", 3_000).await).expect("it runs");
+        cluster.sleep_ms(200).await;
+
+        let mut holder = server.begin(TxnOptions::default());
+        holder.get_for_update(b"k").await.expect("locked");
+        let frees = async {
+            cluster.sleep_ms(20).await;
+            // While its request waits, the gateway hears that another lease has moved.
+            let next = (cluster.server_of(b"t", 1_000).await + 1) % 2;
+            while !cluster.cede_key(b"t", next).await {
+                cluster.sleep_ms(5).await;
+            }
+            cluster.sleep_ms(20).await;
+            holder.commit().await.expect("committed");
+            cluster.now_ms()
+        };
+        let writes = at(&cluster, 0, |db| async move { put_again(&db, "k", "new").await });
+        let (written, freed) = futures_util::join!(writes, frees);
+        written.expect("written");
+        let waited = cluster.now_ms() - freed;
+        assert!(waited < 200, "{waited} ms");
+    });
+}
+
+#[test]
 fn a_gateway_that_has_missed_the_birth_of_a_crew_sees_what_was_committed_there() {
     for (seed, isolation) in (0..).zip(LEVELS) {
         let cluster = five(seed);
