@@ -298,10 +298,13 @@ impl RemoteLeaseholder {
         }
     }
 
-    /// Who leads the range, as far as this node's store knows.
+    /// Who leads the range, as far as this node's store knows. Not one that is silent: a replica that lags, or was removed, believes in
+    /// that one long after the next has made itself known here.
     fn hint(&self) -> Option<NodeId> {
         match self.hints {
-            Hints::OfStore => self.store.leaseholder_hint(self.captain),
+            Hints::OfStore => {
+                self.store.leaseholder_hint(self.captain).filter(|node| !self.store.is_silent(*node))
+            }
             Hints::Only(_) => None,
         }
     }
