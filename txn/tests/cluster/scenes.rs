@@ -299,6 +299,47 @@ fn a_new_leaseholder_finds_blocks_without_reading_their_rows() {
     });
 }
 
+/// It takes a block to reach up to the next one. Who writes much in between must not pass all of that for each further key.
+#[test]
+fn rows_between_blocks_of_an_earlier_lease_are_not_read_again_and_again() {
+    for is_own in [false, true] {
+        let cluster = Cluster::new(1, with_rows());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let db = cluster.db((leader + 2) % NODES).expect("it runs");
+            let rows = |from: u32| {
+                (from..from + 200).map(|at| (bytes(&format!("table{at:04}")), bytes("1"))).collect::<Vec<_>>()
+            };
+            let mut txn = db.begin(TxnOptions::default());
+            for from in [0, 9_000] {
+                txn.insert_new(rows(from)).await.expect("none of them is there");
+            }
+            let next = move_lease(&cluster, leader).await;
+            db.split(&bytes("table0100")).await.expect("split");
+            let engine = &cluster.machines[next].engine;
+            let (before, mut other) = (engine.bytes_shown(), db.begin(TxnOptions::default()));
+            let writer = if is_own { &mut txn } else { &mut other };
+            for from in [1_000, 2_000, 3_000] {
+                writer.insert_new(rows(from)).await.expect("none of them is there");
+            }
+            let read = engine.bytes_shown() - before;
+            assert!(read < 400_000, "own: {is_own}: {read} bytes");
+            other.commit().await.expect("commit");
+            // Both halves of the block are still known.
+            txn.begin_statement().await.expect("it goes on");
+            for key in ["table0099", "table0199"] {
+                assert_eq!(txn.get(key.as_bytes()).await.expect("get"), Some(bytes("1")), "{key}");
+            }
+            txn.commit().await.expect("it goes on");
+            cluster.sleep_ms(3_000).await;
+            assert_nothing_is_left(&**engine, &cluster.db(next).expect("it runs"));
+            for key in ["table0000", "table0199", "table2000", "table9199"] {
+                assert_eq!(get(&db, key).await.expect("get"), Some(bytes("1")), "{key}");
+            }
+        });
+    }
+}
+
 /// Nor does it wait until those of a transaction are gone that was lost with the lease: only who wants their keys does.
 #[test]
 fn a_new_leaseholder_serves_while_it_aborts_a_large_transaction() {
