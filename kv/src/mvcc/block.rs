@@ -223,6 +223,18 @@ pub fn rows_around(
     Ok(found)
 }
 
+/// The last key of a transaction's blocks that begin in `[start, end)`.
+pub fn reach(engine: &dyn Engine, txn_id: &TxnId, start: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
+    let mut last = None;
+    for_each_lock(engine, start, end, &mut |_, strength, holder, stored, value| {
+        if strength == Strength::Block && holder == *txn_id {
+            last = Some(last_key(stored, &Bytes::copy_from_slice(value))?);
+        }
+        Ok(true)
+    })?;
+    Ok(last)
+}
+
 /// Whether a key in `[start, end)` is locked, by whatever transaction. Where more than `most` locks of other keys have to be
 /// passed to find out, the answer is yes.
 pub fn is_locked(engine: &dyn Engine, start: &[u8], end: &[u8], most: usize) -> Result<bool> {

@@ -28,6 +28,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
+use cairn_kv::engine::Engine;
 use cairn_kv::mvcc::block::{self, Packed};
 use cairn_kv::mvcc::{SeqNum, TxnId};
 use parking_lot::{Mutex, RwLock};
@@ -40,6 +41,7 @@ use super::lock_table::Requester;
 use super::read::SeenIntents;
 use super::unresolved::Unresolved;
 use super::write_intents::intent_bytes;
+use crate::TxnError;
 
 /// One in so many keys, or the next after so many bytes, is remembered to cut the resolution by.
 pub(super) const SAMPLE_KEYS: usize = 512;
@@ -84,7 +86,7 @@ pub struct IntentHolder {
     /// Smallest and largest key with an intent.
     bounds: RwLock<Option<(Bytes, Bytes)>>,
     /// Blocks of intents: first and last key. A split of ranges may have made several of one, and one of an earlier leaseholder may be
-    /// taken to reach up to the next.
+    /// taken to reach up to the next ([`IntentHolder::narrow`]).
     blocks: RwLock<BTreeMap<Bytes, Bytes>>,
     /// Sequence numbers that were rolled back, both ends included; set when it commits.
     ignored: OnceLock<Vec<(SeqNum, SeqNum)>>,
@@ -283,6 +285,21 @@ impl IntentHolder {
         let upto = (std::ops::Bound::Unbounded, std::ops::Bound::Included(key));
         let (first, last) = blocks.range::<[u8], _>(upto).next_back()?;
         (&last[..] >= key).then(|| first.clone())
+    }
+
+    /// Finds out where the block over `key` ends, if it was taken to reach up to the next one. Else whoever looks for a key between the
+    /// two would pass all intents before it, and its own there would be resolved by one command, however many they are.
+    pub(super) fn narrow(&self, engine: &dyn Engine, key: &[u8]) -> Result<(), TxnError> {
+        let Some(first) = self.block_over(key) else { return Ok(()) };
+        let next = {
+            let blocks = self.blocks.read();
+            blocks.get(&first).filter(|last| **last > first && blocks.contains_key(*last)).cloned()
+        };
+        let Some(next) = next else { return Ok(()) };
+        // Splits may have made several of it, and it may be resolved.
+        let last = block::reach(engine, &self.identity.txn_id, &first, &next)?;
+        self.blocks.write().insert(first.clone(), last.unwrap_or(first));
+        Ok(())
     }
 
     /// The first block that begins at or behind `key`.

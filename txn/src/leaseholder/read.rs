@@ -83,6 +83,9 @@ impl<'a> BlockReader<'a> {
         if !self.around.as_ref().is_some_and(is_read) {
             (self.seq, self.rows) = block::rows_around(engine, &self.holder.identity.txn_id, &first, key)?;
             self.around = self.rows.last().map(|(last, _)| (first, last.clone()));
+            if self.rows.is_empty() {
+                self.holder.narrow(engine, key)?;
+            }
         }
         let found = self.rows.binary_search_by(|(own, _)| own.as_ref().cmp(key));
         Ok(found.ok().map(|at| (self.seq, written(self.rows[at].1.clone()))))

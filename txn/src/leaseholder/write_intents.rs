@@ -109,6 +109,7 @@ impl Leaseholder {
         let (mut stored, mut blocks) = (Vec::new(), BlockReader::new(holder));
         let mut locks = Vec::with_capacity(writes.len());
         for write in &writes {
+            holder.narrow(self.engine(), &write.key)?;
             let key = mvcc::lock_key(&write.key, Strength::Intent, &identity.txn_id);
             let mut intent = LockValue {
                 format: LOCK_FORMAT,
