@@ -10,7 +10,7 @@ use cairn_kv::effects::{
     VersionWrite,
 };
 use cairn_kv::encoding::{Direction, put_i64};
-use cairn_kv::engine::{Cf, Engine, MemEngine, RocksEngine, RocksOptions};
+use cairn_kv::engine::{Cf, Engine, MemEngine, RocksEngine, RocksOptions, WriteBatch, WriteOp};
 use cairn_kv::mvcc::block::{self, Packed};
 use cairn_kv::mvcc::{self, BLOCK_FORMAT, LOCK_FORMAT, LockValue, ProvisionalValue, Strength, TxnId};
 use cairn_kv::{Timestamp, version};
@@ -422,5 +422,40 @@ proptest! {
     fn rocksdb_engine(ops in vec(op(), 1..30)) {
         let dir = tempfile::tempdir().unwrap();
         run(&RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap(), None, &ops);
+    }
+}
+
+/// A removed span does not make RocksDB free large values, which lie apart from their keys.
+#[test]
+fn large_intents_are_removed_one_by_one_and_small_ones_as_a_span() {
+    for (len, removed) in [(100, 0), (8 << 10, 100)] {
+        let (engine, mut batch) = (MemEngine::new(), WriteBatch::default());
+        for n in 0..100 {
+            let values = vec![ProvisionalValue { seq: 1, value: Some(vec![b'v'; len].into()) }];
+            let intent = LockValue { format: LOCK_FORMAT, values, ..LockValue::default() };
+            batch.put(
+                Cf::Lock,
+                mvcc::lock_key(&key(n), Strength::Intent, &txn_id(1)),
+                intent.encode_to_vec(),
+            );
+        }
+        engine.write(&batch).unwrap();
+        let abort = ResolveSpan {
+            start: key(0),
+            end: key(100),
+            txn_id: Bytes::copy_from_slice(&txn_id(1)),
+            commit_ts: 0,
+            ignored_seqs: Vec::new(),
+        };
+        let mut applier = Applier::new(&engine);
+        applier
+            .apply(&Effects { format: EFFECTS_FORMAT, resolves: vec![abort], ..Effects::default() })
+            .unwrap();
+        let ops = applier.into_batch().ops;
+        assert_eq!(
+            ops.iter().filter(|op| matches!(op, WriteOp::Delete { .. })).count(),
+            removed,
+            "{len} bytes"
+        );
     }
 }
