@@ -319,6 +319,9 @@ enum Newest<'r, 'a> {
 /// they find their way in very many spans.
 const SPAN_OF_LOCKS: usize = 32;
 
+/// Locks with so many bytes on average are not: much of these may lie apart from the keys.
+const LARGE_LOCK_BYTES: usize = 2 << 10;
+
 impl<'a> Applier<'a> {
     /// Begins with an empty batch against the present state of `engine`.
     pub fn new(engine: &'a dyn Engine) -> Applier<'a> {
@@ -541,9 +544,10 @@ impl<'a> Applier<'a> {
         }
         // Where nobody else's locks lie between they go as a span: one operation instead of one per lock,
         // which memtables and compactions would have to carry along. Both leave the same.
-        // Blocks go one by one: it takes removed keys to make the engine free values that lie apart from them.
+        // Large ones, as blocks are, go one by one: it takes removed keys to make the engine free values that lie apart from them.
         for run in locks.chunk_by(|a, b| a.run == b.run) {
-            if run.len() < SPAN_OF_LOCKS || run.iter().all(|lock| is_block(&lock.stored)) {
+            let bytes: usize = run.iter().map(|lock| lock.value.len()).sum();
+            if run.len() < SPAN_OF_LOCKS || bytes >= run.len() * LARGE_LOCK_BYTES {
                 for lock in run {
                     self.batch.delete(Cf::Lock, lock.stored.clone());
                 }
