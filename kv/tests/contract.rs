@@ -406,7 +406,6 @@ fn ingested_tables_replace_what_is_there_as_often_as_they_are_ingested() {
         put(engine, Cf::Data, &[("a", "old"), ("b", "old"), ("c", "old"), ("d", "old"), ("z", "old")]);
         engine.flush().unwrap();
         put(engine, Cf::Data, &[("bb", "unflushed"), ("z", "unflushed")]);
-        put(engine, Cf::Lock, &[("l", "unflushed")]);
         stage(engine, "1", Cf::Data, ("b", "c"), &[("b", "new"), ("ba", "new")]);
         stage(engine, "2", Cf::Data, ("c", "e"), &[("cc", "new")]);
         assert_eq!(engine.staged().unwrap(), ["1", "2"]);
@@ -423,19 +422,35 @@ fn ingested_tables_replace_what_is_there_as_often_as_they_are_ingested() {
         }
         engine.flush().unwrap();
         engine.ingest(Cf::Data, &names).unwrap();
+        subject.crash();
+        let engine = subject.engine();
+        assert_eq!(keys(engine, Cf::Data, "", ""), "a b ba bc cc d z", "small ones wait for no flush");
+        put(engine, Cf::Data, &[("bb", "unflushed")]);
+        engine.ingest(Cf::Data, &names).unwrap();
         engine.compact(Cf::Data, b"", b"").unwrap();
         assert_eq!(keys(engine, Cf::Data, "", ""), "a b ba cc z");
+        engine.flush().unwrap();
         subject.crash();
         let engine = subject.engine();
         assert_eq!(keys(engine, Cf::Data, "", ""), "a b ba cc z", "it is durable");
-        assert_eq!(get(engine, Cf::Data, "z").as_deref(), Some("unflushed"), "and with it what was before");
-        assert_eq!(get(engine, Cf::Lock, "l").as_deref(), Some("unflushed"));
-        engine.ingest(Cf::Data, &names).unwrap();
         engine.discard("1").unwrap();
         engine.discard("1").unwrap();
         assert_eq!(engine.staged().unwrap(), ["2"]);
         assert!(engine.ingest(Cf::Data, &names).is_err(), "one is gone");
         assert_eq!(keys(engine, Cf::Data, "", ""), "a b ba cc z");
+    }
+}
+
+#[test]
+fn a_large_table_is_ingested_whole_beside_a_small_one() {
+    for subject in Subject::both() {
+        let (engine, large) = (subject.engine(), "v".repeat(1 << 20));
+        put(engine, Cf::Data, &[("aa", "old"), ("d", "old")]);
+        stage(engine, "1", Cf::Data, ("a", "d"), &[("a", "in its place")]);
+        stage(engine, "1", Cf::Data, ("a", "d"), &[("a", &large), ("b", &large), ("c", &large)]);
+        stage(engine, "2", Cf::Data, ("d", "f"), &[("e", "new")]);
+        engine.ingest(Cf::Data, &["1".to_owned(), "2".to_owned()]).unwrap();
+        assert_eq!(keys(engine, Cf::Data, "", ""), "a b c e");
     }
 }
 

@@ -99,14 +99,17 @@ impl Inner {
         self.env.runtime.spawn("merge of loaded tables", Box::pin(merge));
     }
 
-    /// Starts a flush, unless one is under way.
+    /// Starts a flush, unless one is under way; another one follows that where markers have come to wait for one meanwhile.
     pub(crate) fn flush_in_background(&self) {
         if !self.flush.running.swap(true, Ordering::AcqRel) {
             let inner = self.shared();
             let flush = async move {
                 // A failure has stopped the store already.
-                let _ = inner.flush_and_truncate().await;
+                let is_flushed = inner.flush_and_truncate().await.is_ok();
                 inner.flush.running.store(false, Ordering::Release);
+                if is_flushed && !inner.flush.done.lock().is_empty() {
+                    inner.flush_in_background();
+                }
             };
             self.env.runtime.spawn("flush", Box::pin(flush));
         }

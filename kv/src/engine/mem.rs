@@ -286,6 +286,7 @@ impl Engine for MemEngine {
             };
             names.iter().map(table).collect::<Result<Vec<_>>>()?
         };
+        let is_large = self.is_worth_a_load(tables.iter().map(|table| table.entries.len()).sum(), 0);
         let map = state.now.get_mut(cf);
         for Table { clears, entries } in tables {
             for (start, end) in &clears {
@@ -297,9 +298,11 @@ impl Engine for MemEngine {
             }
             map.extend(entries);
         }
-        state.flushing = None;
-        state.flushed = state.now.clone();
-        state.unflushed_bytes = 0;
+        if is_large {
+            state.flushing = None;
+            state.flushed = state.now.clone();
+            state.unflushed_bytes = 0;
+        }
         Ok(())
     }
 

@@ -261,9 +261,9 @@ pub trait Engine: Send + Sync {
     fn stage(&self, cf: Cf) -> Result<Box<dyn Stage>>;
     /// Names of the finished tables that are not discarded, sorted.
     fn staged(&self) -> Result<Vec<String>>;
-    /// Takes finished tables of a family, which do not overlap, into the engine: all of them, durably, with whatever
-    /// was written before, or none. They stay staged, so it can be done again; each time they replace what is
-    /// there. Blocks for long.
+    /// Takes finished tables of a family, which do not overlap, into the engine: all of them or none, durably with the next flush
+    /// at the latest, those of `local` not before what was written earlier. They stay staged, so it can be done again; each time they replace what is there.
+    /// Blocks for long, unless they are small.
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()>;
     /// Adds what `entries` hands to its argument, keys ascending, to a span that holds nothing else. It may be durable at
     /// once, before what was written earlier; adding it again changes nothing.

@@ -73,7 +73,15 @@ pub struct RocksEngine {
     loaded: Mutex<BTreeMap<Cf, Loaded>>,
     /// Tables of loads that are to come, by name.
     prepared: Mutex<BTreeMap<Vec<u8>, LoadTable>>,
+    copies: Copies,
 }
+
+/// What is in the small tables that this life has staged, by their names. To ingest a table takes several syncs, and a flush where the
+/// memtables have keys among its own: half a second on a busy disk, for which a store's log stands still. To write these takes neither.
+type Copies = Arc<Mutex<BTreeMap<String, WriteBatch>>>;
+
+/// A table is small up to so many bytes, with [`PER_OPERATION`] for each entry.
+const COPIED_BYTES: usize = 2 << 20;
 
 /// A table to load, which is durable; it goes if that does not happen.
 struct LoadTable {
@@ -233,6 +241,7 @@ impl RocksEngine {
             superseded: AtomicU64::new(0),
             loaded: Mutex::default(),
             prepared: Mutex::default(),
+            copies: Copies::default(),
         })
     }
 
@@ -512,7 +521,8 @@ impl Engine for RocksEngine {
     }
 
     fn stage(&self, cf: Cf) -> Result<Box<dyn Stage>> {
-        Ok(Box::new(self.begin_stage(cf)?))
+        let (table, copies) = (self.begin_stage(cf)?, Arc::clone(&self.copies));
+        Ok(Box::new(CopiedStage { table, cf, copy: WriteBatch::default(), bytes: 0, copies }))
     }
 
     fn staged(&self) -> Result<Vec<String>> {
@@ -534,6 +544,14 @@ impl Engine for RocksEngine {
 
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()> {
         self.check_writable()?;
+        let copy = |name: &String| self.copies.lock().get(name).map(|copy| copy.ops.clone());
+        if let Some(copies) = names.iter().map(copy).collect::<Option<Vec<_>>>() {
+            return self.write(&WriteBatch { ops: copies.concat() });
+        }
+        if cf == Cf::Local {
+            // It says that the other families are there.
+            self.flush()?;
+        }
         let dir = self.path.join(STAGED);
         let mut links = Vec::with_capacity(names.len());
         for name in names {
@@ -594,6 +612,7 @@ impl Engine for RocksEngine {
     }
 
     fn discard(&self, name: &str) -> Result<()> {
+        self.copies.lock().remove(name);
         let path = self.path.join(STAGED).join(format!("{name}{FINISHED}"));
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(staging_error(&path, &error)),
@@ -682,6 +701,42 @@ impl Drop for RocksStage {
             // What stays is removed when the engine opens.
             let _ = std::fs::remove_file(&self.unfinished);
         }
+    }
+}
+
+/// A table in the making, with a copy of it for as long as it is small.
+struct CopiedStage {
+    table: RocksStage,
+    cf: Cf,
+    copy: WriteBatch,
+    bytes: usize,
+    copies: Copies,
+}
+
+impl Stage for CopiedStage {
+    fn clear(&mut self, start: &[u8], end: &[u8]) -> Result<()> {
+        // In front, as the table's own entries stay.
+        let span =
+            WriteOp::DeleteRange { cf: self.cf, start: start.to_vec().into(), end: end.to_vec().into() };
+        self.copy.ops.insert(0, span);
+        self.table.clear(start, end)
+    }
+
+    fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        self.bytes += key.len() + value.len() + PER_OPERATION;
+        if self.bytes <= COPIED_BYTES {
+            self.copy.put(self.cf, key.to_vec(), value.to_vec());
+        }
+        self.table.put(key, value)
+    }
+
+    fn finish(self: Box<Self>, name: &str) -> Result<()> {
+        self.copies.lock().remove(name);
+        Box::new(self.table).finish(name)?;
+        if self.bytes <= COPIED_BYTES {
+            self.copies.lock().insert(name.to_owned(), self.copy);
+        }
+        Ok(())
     }
 }
 

@@ -16,7 +16,7 @@
 //! | all tables are staged, durably; the leader says so | the replica is as it was; the leader says it again |
 //! | the engine flushes, unless it has the range's present bounds flushed | the same |
 //! | a marker (snapshot, entry, number of tables) and the hard state are synced in the log: all that it knew of the range ends there, it goes on behind the snapshot's entry | recovery ingests all tables before it makes replicas |
-//! | the tables are ingested family by family, `local` last, with descriptor and applied state | the same, and again at each further crash: each table begins with the removal of all it stands for |
+//! | the tables are ingested family by family, small ones through memory, `local` last, with descriptor and applied state | the same, and again at each further crash: each table begins with the removal of all it stands for |
 //! | the replica is made anew from engine and log, as by recovery; it answers the leader, and goes on with the log | the same: what was applied since is in the log, which is not truncated before the marker ends |
 //! | the engine flushes, having begun after that | the same |
 //! | the end of the marker is synced in the log | the replica is as the engine has it, the tables are left over |
