@@ -18,7 +18,6 @@ use tokio::sync::mpsc;
 use crate::crews::{Crew, parts_of};
 use crate::errands::Errands;
 use crate::gateway::catalog::Covered;
-use crate::gateway::circles::Looks;
 use crate::gateway::progress::Onlooker;
 use crate::gateway::remote::{Hints, RemoteLeaseholder, RemoteSession, refusal};
 use crate::gateway::turns::Turns;
@@ -32,8 +31,8 @@ use crate::survey::Sizes;
 use crate::wire::calls::Calls;
 use crate::wire::convert::malformed;
 use crate::wire::{
-    Answer, Body, Clear, CollectGarbage, Draw, Gateway, NodeId, Outcome, Queues, Remote, Request, Span,
-    SplitAt, WIRE_VERSION,
+    Answer, Body, Clear, CollectGarbage, Draw, Gateway, NodeId, Outcome, Remote, Request, Span, SplitAt,
+    WIRE_VERSION,
 };
 use crate::{CancelToken, Sizing, Txn, TxnError, TxnOptions};
 
@@ -199,7 +198,6 @@ pub struct Db {
     /// So many commits over crews are not tried in one round, as one was refused.
     pub(crate) untried: AtomicU64,
     pub(crate) turns: Arc<Turns>,
-    pub(crate) looks: Looks,
     /// Answers questions of other nodes.
     answers: OnceLock<Answers>,
     pub(crate) onlooker: OnceLock<Onlooker>,
@@ -275,7 +273,6 @@ impl Db {
             resumed: AtomicU64::new(0),
             untried: AtomicU64::new(0),
             turns: Arc::default(),
-            looks: Looks::default(),
             answers: OnceLock::new(),
             onlooker: OnceLock::new(),
         }))
@@ -369,9 +366,6 @@ impl Db {
             }
             Some(Request { gateway, body: Some(Body::Survey(digest)), .. }) => {
                 return answer(Some(Outcome::Surveyed(self.surveyed(gateway.node, *digest))));
-            }
-            Some(Request { body: Some(Body::AskQueues(_)), .. }) => {
-                return answer(Some(Outcome::Queues(Queues::from(self.queues()))));
             }
             Some(Request { range, gateway, body: Some(Body::Tell(tell)), .. }) => {
                 self.store.hear_of_ranges(tell.ranges.clone());
@@ -711,11 +705,6 @@ impl Db {
     /// The locks in this node's memory, held or waited for: those of all nodes' transactions while it has the lease.
     pub fn locks(&self) -> Vec<LockEntry> {
         self.leaseholders().iter().flat_map(|leaseholder| leaseholder.locks.list()).collect()
-    }
-
-    /// Those of them whose keys are waited for, key by key.
-    pub(crate) fn queues(&self) -> Vec<Vec<LockEntry>> {
-        self.leaseholders().iter().flat_map(|leaseholder| leaseholder.locks.queues()).collect()
     }
 
     /// Holders and queues of this node's lock table, a line per key, and commits over several crews that are under way: for tests and

@@ -408,7 +408,7 @@ fn is_brief(request: &Request) -> bool {
         Some(Body::Stage(stage)) => are_points(&stage.reads),
         Some(Body::Lock(_) | Body::Points(_) | Body::Draw(_) | Body::DrawOver(_)) => true,
         Some(Body::Decide(_) | Body::End(_) | Body::Announce(_)) => true,
-        Some(Body::Conclude(_) | Body::AskOutcome(_) | Body::AskQueues(_) | Body::Tell(_)) => true,
+        Some(Body::Conclude(_) | Body::AskOutcome(_) | Body::Tell(_)) => true,
         _ => false,
     }
 }

@@ -5,7 +5,7 @@ use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{ProvisionalValue, SeqNum, block};
 
 use super::message::{
-    Identity, Level, ListedLock, Locks, ObjectLock, OwnView, PointRead, Queues, Reads, Span, SpanLook, Write,
+    Identity, Level, ListedLock, Locks, ObjectLock, OwnView, PointRead, Reads, Span, SpanLook, Write,
 };
 use crate::gateway::buffer::{Values, Written};
 use crate::gateway::held_locks::HeldLocks;
@@ -74,7 +74,7 @@ impl ObjectLock {
     }
 }
 
-/// What is told of a lock table, or of all queues of a node, at most, in bytes, and what is counted for each lock beside its key.
+/// What is told of a lock table at most, in bytes, and what is counted for each lock beside its key.
 const LISTED_BYTES: usize = 4 << 20;
 const LISTED_OVERHEAD: usize = 48;
 
@@ -94,21 +94,6 @@ impl From<Vec<LockEntry>> for Locks {
             granted,
         });
         Locks { locks: listed.collect() }
-    }
-}
-
-impl From<Vec<Vec<LockEntry>>> for Queues {
-    fn from(queues: Vec<Vec<LockEntry>>) -> Queues {
-        let mut room = LISTED_BYTES;
-        let fitting = queues.into_iter().map(Locks::from).filter(|queue| {
-            let bytes: usize = queue.locks.iter().map(|lock| lock.key.len() + LISTED_OVERHEAD).sum();
-            let fits = bytes <= room;
-            if fits {
-                room -= bytes;
-            }
-            fits
-        });
-        Queues { queues: fitting.collect() }
     }
 }
 

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine, WriteBatch};
-use cairn_txn::LockStrength::{Exclusive, RowExclusive};
-use cairn_txn::wire::{Body, Draw, MAX_MESSAGE_BYTES, Request};
+use cairn_txn::LockStrength::RowExclusive;
 use cairn_txn::{Db, DbConfig, Isolation, Txn, TxnOptions};
 use futures_util::future::join_all;
-use prost::Message;
 
 use super::bytes;
 use super::client::assert_nothing_is_left;
@@ -134,63 +132,6 @@ fn what_follows_the_answer_to_commits_over_crews_is_shared() {
             let db = cluster.db(node).expect("it runs");
             assert_nothing_is_left(&**db.store().engine(), &db);
         }
-    });
-}
-
-/// They are many where the cluster has too much to do already.
-#[test]
-fn those_who_wait_ask_after_their_calls_and_look_for_circles_together() {
-    const WAITING: u64 = 20;
-    let cluster = cluster();
-    cluster.run(async {
-        let (nodes, db) = lay_out(&cluster, true).await;
-        for crew in 1..6 {
-            cluster.split_apart(&bytes(&format!("m{crew}")), nodes.accounts).await;
-        }
-        cluster.sleep_ms(1_000).await;
-        let locks = async |session: u64, for_ms: u64| {
-            let mut txn = db.begin(TxnOptions { session, ..TxnOptions::default() });
-            txn.get_for_update(b"b").await.expect("it is free in the end");
-            cluster.sleep_ms(for_ms).await;
-            txn.rollback().await;
-        };
-        let others = async {
-            cluster.sleep_ms(10).await;
-            join_all((0..WAITING).map(|session| locks(session + 2, 0))).await;
-        };
-        let counts = async {
-            let sent = || [nodes.first, nodes.accounts].map(|to| cluster.frames(nodes.gateway, to));
-            cluster.sleep_ms(30).await;
-            let before = sent();
-            cluster.sleep_ms(160).await;
-            [0, 1].map(|to| sent()[to] - before[to])
-        };
-        let ((), (), frames) = futures_util::join!(locks(1, 200), others, counts);
-        assert!(frames.iter().all(|count| *count < WAITING), "{frames:?}");
-    });
-}
-
-/// A transport stops its node for a frame that is much longer.
-#[test]
-fn what_a_node_tells_of_its_queues_fits_a_message() {
-    const KEY_BYTES: usize = 60 << 10;
-    let cluster = cluster();
-    cluster.run(async {
-        let db = cluster.db(cluster.up().await).expect("it runs");
-        let locks = async |number: usize| {
-            let key = vec![1 + (number / 2) as u8; KEY_BYTES];
-            let mut txn = db.begin(TxnOptions::default());
-            txn.lock_row(&key, Exclusive).await.expect("it is free in the end");
-            cluster.sleep_ms(100).await;
-            txn.rollback().await;
-        };
-        let asks = async {
-            cluster.sleep_ms(50).await;
-            let request = Request { body: Some(Body::AskQueues(Draw {})), ..Request::default() };
-            db.serve(request.encode_to_vec().into()).await.len()
-        };
-        let (_, told) = futures_util::join!(join_all((0..100).map(locks)), asks);
-        assert!((KEY_BYTES..=MAX_MESSAGE_BYTES).contains(&told), "{told} bytes");
     });
 }
 
