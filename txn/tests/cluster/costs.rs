@@ -135,6 +135,43 @@ fn what_follows_the_answer_to_commits_over_crews_is_shared() {
     });
 }
 
+/// So many wait for one row: many do where the cluster has too much to do already.
+const WAITING: u64 = 20;
+
+/// The frames that their gateway sends to a node in 160 ms of that. Only those with a `session` look for circles, twice each.
+async fn frames_of_waiting(cluster: &Cluster, nodes: &Nodes, to: usize, session: fn(u64) -> u64) -> u64 {
+    let db = cluster.db(nodes.gateway).expect("it runs");
+    let locks = async |number: u64, for_ms: u64| {
+        let mut txn = db.begin(TxnOptions { session: session(number), ..TxnOptions::default() });
+        txn.get_for_update(b"b").await.expect("it is free in the end");
+        cluster.sleep_ms(for_ms).await;
+        txn.rollback().await;
+    };
+    let others = async {
+        cluster.sleep_ms(10).await;
+        join_all((0..WAITING).map(|number| locks(number + 2, 0))).await;
+    };
+    let counts = async {
+        cluster.sleep_ms(30).await;
+        let before = cluster.frames(nodes.gateway, to);
+        cluster.sleep_ms(160).await;
+        cluster.frames(nodes.gateway, to) - before
+    };
+    let ((), (), frames) = futures_util::join!(locks(1, 200), others, counts);
+    frames
+}
+
+#[test]
+fn those_who_wait_ask_after_their_calls_together() {
+    let cluster = cluster();
+    cluster.run(async {
+        let (nodes, _) = lay_out(&cluster, true).await;
+        cluster.sleep_ms(1_000).await;
+        let frames = frames_of_waiting(&cluster, &nodes, nodes.first, |_| 0).await;
+        assert!((1..WAITING).contains(&frames), "{frames} frames");
+    });
+}
+
 #[test]
 fn who_wants_a_key_does_not_wait_for_others_to_share_its_end() {
     let cluster = cluster();
