@@ -134,6 +134,26 @@ mod tests {
         LockEntry { key, who, strength: LockStrength::Exclusive, granted }
     }
 
+    /// It would take minutes to go through it once for each who is in it.
+    #[test]
+    fn goes_through_a_long_queue_once() {
+        const LAST: u64 = 200_000;
+        let mut locks =
+            vec![(1..=LAST).map(|session| lock("a", 1, session, session == 1)).collect::<Vec<_>>()];
+        assert!(Circle::through((1, LAST), &locks).is_none());
+        locks.push(vec![lock("t", 1, LAST, true), lock("t", 1, 1, false)]);
+        assert_eq!(Circle::through((1, LAST), &locks).expect("there is one").0.len(), 2);
+    }
+
+    #[test]
+    fn finds_who_waits_for_a_session_in_its_own_queue() {
+        let shared = |session| LockEntry { strength: LockStrength::Share, ..lock("a", 1, session, true) };
+        let locks = [vec![shared(1), shared(2), lock("a", 1, 1, false), lock("a", 1, 2, false)]];
+        for own in [(1, 1), (1, 2)] {
+            assert_eq!(Circle::through(own, &locks).expect("there is one").0.len(), 2);
+        }
+    }
+
     #[test]
     fn finds_whom_a_session_waits_for_in_vain() {
         let mut locks = [
