@@ -5,7 +5,7 @@
 //! when another one does. Of a circle that is there both times one session fails: the youngest, as the others leave it time to. But that one
 //! may have waited for long, and look seldom by now; so whoever has closed a circle sees to it that it is broken soon.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -79,22 +79,33 @@ impl Circle {
     /// A shortest one through a session. An object may be in several `tables`: who waits does so for those in his own.
     fn through(own: Session, tables: &[Vec<LockEntry>]) -> Option<Circle> {
         let session = |lock: &LockEntry| (lock.who.node, lock.who.session);
-        let all = tables.iter().flat_map(|locks| (0..locks.len()).map(move |at| (&locks[..], at)));
-        let waiting = all.filter(|(locks, at)| !locks[*at].granted && locks[*at].who.session != 0);
-        let waiting: BTreeMap<Session, (&[LockEntry], usize)> =
-            waiting.map(|(locks, at)| (session(&locks[at]), (locks, at))).collect();
+        let mut waiting: BTreeMap<Session, (usize, usize)> = BTreeMap::new();
+        for (table, locks) in tables.iter().enumerate() {
+            let waits = locks.iter().enumerate().filter(|(_, lock)| !lock.granted && lock.who.session != 0);
+            waiting.extend(waits.map(|(at, lock)| (session(lock), (table, at))));
+        }
         // Who was reached from whom.
-        let (mut reached, mut next) = (vec![(own, 0)], 0);
+        let (mut reached, mut known, mut next) = (vec![(own, 0)], BTreeSet::new(), 0);
+        // Up to where in a queue all are known who keep a strength out: so a long one is not gone through for each who is in it.
+        let mut followed = BTreeMap::new();
         while let Some((waiter, _)) = reached.get(next).copied() {
-            if let Some((locks, at)) = waiting.get(&waiter) {
-                for blocker in LockEntry::blockers(locks, *at).map(session) {
+            if let Some((table, at)) = waiting.get(&waiter).copied() {
+                let locks = &tables[table];
+                let upto: &mut usize =
+                    followed.entry((table, &locks[at].key, locks[at].strength)).or_default();
+                let start = at.min(*upto);
+                // Each passes over his own locks, and those of this one are what is looked for.
+                if waiter != own {
+                    *upto = at.max(*upto);
+                }
+                for blocker in LockEntry::blockers(&locks[start..], at - start).map(session) {
                     if blocker == own {
                         let mut circle = Vec::new();
                         let mut from = next;
                         loop {
                             let (member, before) = reached[from];
-                            let (locks, at) = waiting[&member];
-                            circle.push((member, locks[at].clone()));
+                            let (table, at) = waiting[&member];
+                            circle.push((member, tables[table][at].clone()));
                             if from == 0 {
                                 circle.reverse();
                                 return Some(Circle(circle));
@@ -102,7 +113,7 @@ impl Circle {
                             from = before;
                         }
                     }
-                    if reached.iter().all(|(known, _)| *known != blocker) {
+                    if known.insert(blocker) {
                         reached.push((blocker, next));
                     }
                 }
