@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine, WriteBatch};
 use cairn_txn::LockStrength::RowExclusive;
-use cairn_txn::{Db, DbConfig, Isolation, Txn, TxnOptions};
+use cairn_txn::{CancelToken, Db, DbConfig, Isolation, Txn, TxnOptions};
 use futures_util::future::join_all;
 
 use super::bytes;
@@ -169,6 +169,22 @@ fn those_who_wait_ask_after_their_calls_together() {
         cluster.sleep_ms(1_000).await;
         let frames = frames_of_waiting(&cluster, &nodes, nodes.first, |_| 0).await;
         assert!((1..WAITING).contains(&frames), "{frames} frames");
+    });
+}
+
+#[test]
+fn a_look_for_circles_asks_a_node_once_for_all_of_its_crews() {
+    let cluster = cluster();
+    cluster.run(async {
+        let (nodes, db) = lay_out(&cluster, true).await;
+        for crew in 1..6 {
+            cluster.split_apart(&bytes(&format!("m{crew}")), nodes.accounts).await;
+        }
+        // The gateway meets the leaseholders.
+        db.all_locks(&CancelToken::default()).await.expect("all are there");
+        cluster.sleep_ms(1_000).await;
+        let frames = frames_of_waiting(&cluster, &nodes, nodes.accounts, |number| number).await;
+        assert!(frames < 3 * WAITING, "{frames} frames");
     });
 }
 
