@@ -31,8 +31,8 @@ use crate::survey::Sizes;
 use crate::wire::calls::Calls;
 use crate::wire::convert::malformed;
 use crate::wire::{
-    Answer, Body, Clear, CollectGarbage, Draw, Gateway, NodeId, Outcome, Remote, Request, Span, SplitAt,
-    WIRE_VERSION,
+    Answer, Body, Clear, CollectGarbage, Draw, Gateway, NodeId, Outcome, Queues, Remote, Request, Span,
+    SplitAt, WIRE_VERSION,
 };
 use crate::{CancelToken, Sizing, Txn, TxnError, TxnOptions};
 
@@ -366,6 +366,9 @@ impl Db {
             }
             Some(Request { gateway, body: Some(Body::Survey(digest)), .. }) => {
                 return answer(Some(Outcome::Surveyed(self.surveyed(gateway.node, *digest))));
+            }
+            Some(Request { body: Some(Body::AskQueues(_)), .. }) => {
+                return answer(Some(Outcome::Queues(Queues::from(self.queues()))));
             }
             Some(Request { range, gateway, body: Some(Body::Tell(tell)), .. }) => {
                 self.store.hear_of_ranges(tell.ranges.clone());
@@ -705,6 +708,12 @@ impl Db {
     /// The locks in this node's memory, held or waited for: those of all nodes' transactions while it has the lease.
     pub fn locks(&self) -> Vec<LockEntry> {
         self.leaseholders().iter().flat_map(|leaseholder| leaseholder.locks.list()).collect()
+    }
+
+    /// Those of them whose keys are waited for, by the captains of the crews that it still leads.
+    fn queues(&self) -> Vec<(RangeId, Vec<LockEntry>)> {
+        let serving = self.leaseholders().into_iter().filter(|one| !one.is_over());
+        serving.map(|one| (one.captain, one.locks.queues())).collect()
     }
 
     /// Holders and queues of this node's lock table, a line per key, and commits over several crews that are under way: for tests and

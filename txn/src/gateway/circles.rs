@@ -4,14 +4,22 @@
 //! for a lock for a while, in a cluster with several crews, looks at the locks of all, and again, as what one leaseholder tells may be over
 //! when another one does. Of a circle that is there both times one session fails: the youngest, as the others leave it time to. But that one
 //! may have waited for long, and look seldom by now; so whoever has closed a circle sees to it that it is broken soon.
+//!
+//! Many wait just when the cluster has too much to do, so a look takes one request for each node, however many crews that leads. But each
+//! looks by himself: a look may take longer than a [`TURN`], and who had to wait for another one's would lose his lead over the older ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_raft::RangeId;
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 
+use crate::crews::Crew;
 use crate::leaseholder::lock_table::LockEntry;
-use crate::wire::NodeId;
+use crate::wire::{Body, Draw, NodeId, Outcome};
 use crate::{CancelToken, Cycle, Db, TxnError, TxnOptions};
 
 /// For so long nobody looks, and between two looks at most.
@@ -26,6 +34,9 @@ const TURN: Duration = Duration::from_millis(40);
 
 /// A session: its transactions are one where they wait.
 type Session = (NodeId, u64);
+
+/// The locks of crews by their captains: at least those whose keys are waited for.
+type Tables = BTreeMap<RangeId, Vec<LockEntry>>;
 
 /// Who waits for the next one, with which lock; the last one waits for the first.
 #[derive(PartialEq, Eq)]
@@ -61,18 +72,55 @@ async fn find_own(db: &Db, own: Session) -> Cycle {
     }
 }
 
-/// Asks all crews at once. One that does not answer in time is left out: it must not hide a circle among the others.
+/// Looks at the locks of all crews at once.
 async fn look(db: &Db, own: Session, patience: Duration) -> Option<Circle> {
-    let (crews, cancel) = (db.crews(), &CancelToken::default());
-    let asked = crews.iter().map(|crew| async move {
-        tokio::select! {
-            biased;
-            table = db.lock_table(crew, cancel) => table.ok(),
-            () = db.store().env().runtime.sleep(patience) => None,
+    let mut tables = Tables::new();
+    let mut elsewhere: BTreeMap<Option<NodeId>, Vec<Arc<Crew>>> = BTreeMap::new();
+    for crew in db.crews() {
+        if let Some(leaseholder) = crew.leaseholder() {
+            tables.insert(crew.captain, leaseholder.locks.queues());
+        } else {
+            elsewhere.entry(crew.link.undoubted()).or_default().push(crew);
         }
-    });
-    let tables: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+    }
+    let asked = elsewhere.into_iter().map(|(node, crews)| ask(db, node, crews, patience));
+    let told = join_all(asked).await;
+    tables.extend(told.into_iter().flatten());
+    let tables: Vec<_> = tables.into_values().collect();
     Circle::through(own, &tables)
+}
+
+/// Asks the node that presumably leads some crews, and then each of them that it has not told of, wherever that is led. One that does not
+/// answer in time is left out: it must not hide a circle among the others.
+async fn ask(db: &Db, node: Option<NodeId>, crews: Vec<Arc<Crew>>, patience: Duration) -> Tables {
+    let (mut tables, cancel) = (Tables::new(), &CancelToken::default());
+    let asks = async {
+        let outcome = match node {
+            Some(node) => db.first.link.ask_node(node, Body::AskQueues(Draw {})).await,
+            None => None,
+        };
+        let mut told = match outcome {
+            Some(Outcome::Queues(told)) => told.tables,
+            _ => BTreeMap::new(),
+        };
+        let mut others = FuturesUnordered::new();
+        for crew in crews {
+            if let Some(locks) = told.remove(&crew.captain) {
+                tables.insert(crew.captain, locks.into());
+            } else {
+                others.push(async move { (crew.captain, db.lock_table(&crew, cancel).await) });
+            }
+        }
+        while let Some((captain, table)) = others.next().await {
+            tables.insert(captain, table.unwrap_or_default());
+        }
+    };
+    tokio::select! {
+        biased;
+        () = asks => {}
+        () = db.store().env().runtime.sleep(patience) => {}
+    }
+    tables
 }
 
 impl Circle {

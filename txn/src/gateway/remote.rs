@@ -309,6 +309,11 @@ impl RemoteLeaseholder {
         }
     }
 
+    /// The node that requests go to, unless this node's store doubts that it leads the range.
+    pub(crate) fn undoubted(&self) -> Option<NodeId> {
+        self.hint().filter(|node| *node == self.leaseholder.load(Ordering::SeqCst))
+    }
+
     /// Whether this node's store leads the captain, with its lease or not yet.
     pub(crate) fn is_led_here(&self) -> bool {
         self.hint() == Some(self.node)

@@ -293,9 +293,7 @@ impl LockTable {
         if inner.outlasted.iter().any(|(holder, waiter)| holder.node == node && !waiter.is_closed()) {
             return true;
         }
-        let keys: BTreeSet<&Bytes> = inner.waiting.keys.values().map(|(key, _)| key).collect();
-        let entries = keys.into_iter().filter_map(|key| inner.find(key, KeyHash::of(key)));
-        entries.filter(|entry| !entry.is_object || counts(&entry.key.0[..])).any(|entry| entry.awaits(node))
+        inner.awaited().any(|entry| (!entry.is_object || counts(&entry.key.0[..])) && entry.awaits(node))
     }
 
     /// Lets go of one lock and wakes who may have it now. Not held: nothing happens.
@@ -347,22 +345,16 @@ impl LockTable {
     /// All locks in order of their keys: holders, then those who wait, in their order.
     pub fn list(&self) -> Vec<LockEntry> {
         let inner = self.inner.lock();
-        let mut list = Vec::new();
-        for entry in &inner.entries {
-            let mut add = |who: Requester, strength, granted| {
-                list.push(LockEntry { key: entry.key.0.clone(), who, strength, granted });
-            };
-            for hold in &entry.holders {
-                let session = if inner.settled.contains(&hold.who.owner) { 0 } else { hold.who.session };
-                hold.strengths
-                    .each()
-                    .for_each(|strength| add(Requester { session, ..hold.who }, strength, true));
-            }
-            entry.queue.iter().for_each(|request| add(request.who, request.strength, false));
-        }
+        let mut list: Vec<_> = inner.entries.iter().flat_map(|entry| inner.list(entry)).collect();
         drop(inner);
         list.sort_by(|a, b| a.key.cmp(&b.key));
         list
+    }
+
+    /// The same of the keys that are waited for.
+    pub fn queues(&self) -> Vec<LockEntry> {
+        let inner = self.inner.lock();
+        inner.awaited().flat_map(|entry| inner.list(entry)).collect()
     }
 
     /// All entries in order of their keys, for tests and the debugger.
@@ -509,6 +501,24 @@ impl Entry {
 }
 
 impl Inner {
+    /// The entries that somebody waits for, in the order of their keys.
+    fn awaited(&self) -> impl Iterator<Item = &Entry> {
+        let keys: BTreeSet<&Bytes> = self.waiting.keys.values().map(|(key, _)| key).collect();
+        keys.into_iter().filter_map(|key| self.find(key, KeyHash::of(key)))
+    }
+
+    /// An entry's holders, then its queue.
+    fn list(&self, entry: &Entry) -> impl Iterator<Item = LockEntry> {
+        let held = entry.holders.iter().flat_map(|hold| {
+            let session = if self.settled.contains(&hold.who.owner) { 0 } else { hold.who.session };
+            hold.strengths.each().map(move |strength| (Requester { session, ..hold.who }, strength, true))
+        });
+        let asked = entry.queue.iter().map(|request| (request.who, request.strength, false));
+        let listed =
+            |(who, strength, granted)| LockEntry { key: entry.key.0.clone(), who, strength, granted };
+        held.chain(asked).map(listed)
+    }
+
     /// A transaction has ended, or goes on behind a commit that has failed.
     fn unsettle(&mut self, owner: Owner) {
         if self.settled.remove(&owner) {

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{ProvisionalValue, SeqNum, block};
+use cairn_raft::RangeId;
 
 use super::message::{
-    Identity, Level, ListedLock, Locks, ObjectLock, OwnView, PointRead, Reads, Span, SpanLook, Write,
+    Identity, Level, ListedLock, Locks, ObjectLock, OwnView, PointRead, Queues, Reads, Span, SpanLook, Write,
 };
 use crate::gateway::buffer::{Values, Written};
 use crate::gateway::held_locks::HeldLocks;
@@ -74,7 +75,7 @@ impl ObjectLock {
     }
 }
 
-/// What is told of a lock table at most, in bytes, and what is counted for each lock beside its key.
+/// What is told of a lock table, or of all queues of a node, at most, in bytes, and what is counted for each lock beside its key.
 const LISTED_BYTES: usize = 4 << 20;
 const LISTED_OVERHEAD: usize = 48;
 
@@ -94,6 +95,21 @@ impl From<Vec<LockEntry>> for Locks {
             granted,
         });
         Locks { locks: listed.collect() }
+    }
+}
+
+impl From<Vec<(RangeId, Vec<LockEntry>)>> for Queues {
+    fn from(tables: Vec<(RangeId, Vec<LockEntry>)>) -> Queues {
+        let (mut told, mut room) = (Queues::default(), LISTED_BYTES);
+        for (captain, table) in tables {
+            let table = Locks::from(table);
+            let bytes: usize = table.locks.iter().map(|lock| lock.key.len() + LISTED_OVERHEAD).sum();
+            if bytes <= room {
+                room -= bytes;
+                told.tables.insert(captain, table);
+            }
+        }
+        told
     }
 }
 

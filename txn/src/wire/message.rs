@@ -54,7 +54,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 50, 51, 55, 60, 61, 70, 71"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 50, 51, 55, 60, 61, 70, 71, 72"
     )]
     pub body: Option<Body>,
 }
@@ -229,6 +229,9 @@ pub enum Body {
     /// A snapshot is drawn, by who has all of these keys.
     #[prost(message, tag = "71")]
     DrawOver(Spans),
+    /// To another node, whatever that leads: which locks are waited for there?
+    #[prost(message, tag = "72")]
+    AskQueues(Draw),
 }
 
 impl Body {
@@ -928,7 +931,7 @@ pub struct Answer {
     /// How it went.
     #[prost(
         oneof = "Outcome",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 61, 70"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 61, 70, 72"
     )]
     pub outcome: Option<Outcome>,
 }
@@ -1002,6 +1005,9 @@ pub enum Outcome {
     /// What a node knows of ranges, and what it leads.
     #[prost(message, tag = "70")]
     Surveyed(Surveyed),
+    /// The locks that are waited for at a node.
+    #[prost(message, tag = "72")]
+    Queues(Queues),
 }
 
 /// Nothing to tell.
@@ -1136,6 +1142,14 @@ pub struct Locks {
     /// Its entries.
     #[prost(message, repeated, tag = "1")]
     pub locks: Vec<ListedLock>,
+}
+
+/// Of several lock tables: see [`crate::leaseholder::lock_table::LockTable::queues`].
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Queues {
+    /// By the captains of the crews that the node leads, as many as fit.
+    #[prost(btree_map = "uint64, message", tag = "1")]
+    pub tables: BTreeMap<u64, Locks>,
 }
 
 /// A [`crate::LockEntry`] as it is sent.
