@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine, WriteBatch};
-use cairn_txn::LockStrength::RowExclusive;
+use cairn_txn::LockStrength::{Exclusive, RowExclusive};
+use cairn_txn::wire::{Body, Draw, MAX_MESSAGE_BYTES, Request};
 use cairn_txn::{CancelToken, Db, DbConfig, Isolation, Txn, TxnOptions};
 use futures_util::future::join_all;
+use prost::Message;
 
 use super::bytes;
 use super::client::assert_nothing_is_left;
@@ -185,6 +187,34 @@ fn a_look_for_circles_asks_a_node_once_for_all_of_its_crews() {
         cluster.sleep_ms(1_000).await;
         let frames = frames_of_waiting(&cluster, &nodes, nodes.accounts, |number| number).await;
         assert!(frames < 3 * WAITING, "{frames} frames");
+    });
+}
+
+/// A transport stops its node for a frame that is much longer.
+#[test]
+fn what_a_node_tells_of_its_queues_fits_a_message() {
+    const KEY_BYTES: usize = 60 << 10;
+    let cluster = cluster();
+    cluster.run(async {
+        let first = cluster.up().await;
+        // The queues of each crew would fit.
+        cluster.split_apart(&bytes("Z"), first).await;
+        cluster.sleep_ms(100).await;
+        let db = cluster.db(first).expect("it runs");
+        let locks = async |number: u8| {
+            let key = vec![b'A' + number / 2; KEY_BYTES];
+            let mut txn = db.begin(TxnOptions::default());
+            txn.lock_row(&key, Exclusive).await.expect("it is free in the end");
+            cluster.sleep_ms(100).await;
+            txn.rollback().await;
+        };
+        let asks = async {
+            cluster.sleep_ms(50).await;
+            let request = Request { body: Some(Body::AskQueues(Draw {})), ..Request::default() };
+            db.serve(request.encode_to_vec().into()).await.len()
+        };
+        let (_, told) = futures_util::join!(join_all((0..100).map(locks)), asks);
+        assert!((KEY_BYTES..=MAX_MESSAGE_BYTES).contains(&told), "{told} bytes");
     });
 }
 
