@@ -437,6 +437,30 @@ fn of_two_that_wait_for_one_another_at_two_leaseholders_the_younger_fails() {
     }
 }
 
+/// It is in the registry until somebody removes it, and silent to nobody, as nobody shares a range with it.
+#[test]
+fn a_dead_node_that_was_replaced_keeps_no_circle_from_being_broken() {
+    let cluster = Cluster::new(0, DbConfig::default());
+    cluster.run(async {
+        lead_apart(&cluster).await;
+        let db = cluster.db(0).expect("it runs");
+        db.set_contacts((1..=NODES).map(id).collect());
+        let locks = async |session: u64, first: &str, second: &str| {
+            let mut txn = db.begin(TxnOptions { session, ..TxnOptions::default() });
+            txn.lock_row(first.as_bytes(), LockStrength::Exclusive).await.expect("free");
+            cluster.sleep_ms(10).await;
+            let begun = cluster.now_ms();
+            let outcome = txn.lock_row(second.as_bytes(), LockStrength::Exclusive).await;
+            txn.rollback().await;
+            (outcome, cluster.now_ms() - begun)
+        };
+        let ((older, _), (younger, took)) = futures_util::join!(locks(1, "a", "t"), locks(2, "t", "a"));
+        older.expect("it waits for the other one");
+        assert!(matches!(younger, Err(TxnError::Deadlock { .. })), "{younger:?}");
+        assert!(took <= 200, "after {took} ms");
+    });
+}
+
 #[test]
 fn a_circle_is_broken_soon_however_long_the_younger_has_waited() {
     for seed in 0..3 {
