@@ -7,6 +7,7 @@ mod expression;
 mod expressions_against_postgresql;
 mod fingerprint;
 mod index_conditions;
+mod keepers;
 mod limits;
 mod locks;
 mod long_open;

@@ -60,7 +60,7 @@ fn a_table_without_keys_is_filled_at_another_node() {
     });
 }
 
-async fn move_lease(cluster: &Cluster, to: usize) {
+pub async fn move_lease(cluster: &Cluster, to: usize) {
     let db = cluster.db(cluster.leader(1_000).await).expect("it leads");
     db.relocate(FIRST_RANGE, id(to), &Default::default()).await.expect("moves");
     assert_eq!(cluster.leader(1_000).await, to);

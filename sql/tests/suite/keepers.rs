@@ -1,0 +1,78 @@
+//! Locks that a session keeps between its transactions, advisory ones and that of its temporary tables, at a node without the lease.
+
+use cairn_sql::SqlState;
+use cairn_sql::ddl::garbage;
+use cairn_sql::session::SqlNode;
+
+use crate::cluster::{Cluster, NODES};
+use crate::many_rows::move_lease;
+use crate::nodes::{Client, config};
+
+/// The leaseholder forgets what the node behind it has: it gives that one up, or the lease goes to the third node and comes back.
+async fn forget(cluster: &Cluster, first: usize, is_given_up: bool) {
+    if is_given_up {
+        let gateway = cluster.db((first + 1) % NODES).expect("it runs").gateway().expect("it is remote");
+        cluster.db(first).expect("it runs").gateway_gone(gateway);
+    } else {
+        move_lease(cluster, (first + 2) % NODES).await;
+        move_lease(cluster, first).await;
+    }
+    cluster.sleep_ms(4_000).await;
+}
+
+#[test]
+fn a_session_does_not_go_on_without_its_advisory_locks() {
+    for is_given_up in [true, false] {
+        let cluster = Cluster::new(1, config());
+        cluster.run(async {
+            let first = cluster.up().await;
+            let near = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+            let far = SqlNode::open(cluster.db((first + 1) % NODES).expect("it runs")).await.expect("opens");
+            let (mut other, mut client) = (Client::new(&near, 1), Client::new(&far, 2));
+            client.sql("SELECT pg_advisory_lock(1)").await;
+            forget(&cluster, first, is_given_up).await;
+            assert_eq!(other.sql("SELECT pg_try_advisory_lock(1)::int").await, ["1"]);
+            let outcome = client.run("SELECT 1").await.map_err(|error| error.state());
+            assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN), "given up: {is_given_up}");
+        });
+    }
+}
+
+#[test]
+fn a_session_at_work_keeps_its_advisory_locks_while_the_lease_moves() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let near = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+        let far = SqlNode::open(cluster.db((first + 1) % NODES).expect("it runs")).await.expect("opens");
+        let (mut other, mut client) = (Client::new(&near, 1), Client::new(&far, 2));
+        client.sql("SELECT pg_advisory_lock(1)").await;
+        for to in [(first + 2) % NODES, first] {
+            move_lease(&cluster, to).await;
+            client.sql("SELECT 1").await;
+        }
+        assert_eq!(other.sql("SELECT pg_try_advisory_lock(1)::int").await, ["0"]);
+    });
+}
+
+#[test]
+fn a_temporary_table_that_was_collected_is_not_taken_for_empty() {
+    for is_given_up in [true, false] {
+        let cluster = Cluster::new(1, config());
+        cluster.run(async {
+            let first = cluster.up().await;
+            let near = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+            let far = SqlNode::open(cluster.db((first + 1) % NODES).expect("it runs")).await.expect("opens");
+            let (mut other, mut client) = (Client::new(&near, 1), Client::new(&far, 2));
+            other.sql("CREATE TABLE t (n int)").await;
+            client.sql("CREATE TEMPORARY TABLE mine (n int)").await;
+            client.sql("INSERT INTO mine VALUES (1)").await;
+            forget(&cluster, first, is_given_up).await;
+            // Nothing is collected before there is a threshold.
+            other.sql("VACUUM t").await;
+            garbage::collect(&near).await.expect("collects");
+            let outcome = client.run("SELECT n FROM mine").await.map_err(|error| error.state());
+            assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN), "given up: {is_given_up}");
+        });
+    }
+}
