@@ -780,7 +780,7 @@ impl Txn {
     }
 
     /// Fails where its locks are gone. For who takes no step for long, as while loading: locks outlive a lease only if one was taken under it
-    /// ([`crate::leaseholder::resume`]). Nobody is asked unless there is a new one.
+    /// ([`crate::leaseholder::resume`]). Nobody is asked unless there is a new one, or this node was given up.
     pub async fn keep_locks(&mut self) -> Result<(), TxnError> {
         if self.has_lost_locks() {
             return Err(changed_leaseholder());

@@ -162,6 +162,16 @@ impl Advisory {
         ))
     }
 
+    /// The same, where the keeper may not have heard of it: it takes no step while the locks are only held.
+    async fn confirm(&mut self) -> Result<()> {
+        let kept = match &mut self.keeper {
+            Some(keeper) if !self.held.is_empty() => keeper.keep_locks().await,
+            _ => Ok(()),
+        };
+        self.check()?;
+        kept.map_err(SqlError::from)
+    }
+
     /// All that the session holds itself goes with the running statement.
     pub fn unlock_all(&mut self) {
         self.wanted.by_session.clear();
@@ -214,7 +224,11 @@ impl Advisory {
 impl Session {
     /// See [`Advisory::check`].
     pub(super) async fn check_advisory(&mut self) -> Result<()> {
-        if self.has_advisory { Box::pin(self.advisory.lock()).await.check() } else { Ok(()) }
+        if !self.has_advisory {
+            return Ok(());
+        }
+        let mut advisory = Box::pin(self.advisory.lock()).await;
+        Box::pin(advisory.confirm()).await
     }
 
     /// A statement has run, or has failed for good. PostgreSQL keeps what a failed one has locked for the session.

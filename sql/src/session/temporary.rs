@@ -50,9 +50,12 @@ impl Session {
 
     /// The leaseholder may have gone with the lock. Then it is taken again, and the rows are there if nobody had it meanwhile.
     pub(super) async fn keep_temporary(&mut self) -> Result<()> {
-        let Some(keeper) = self.keeper.as_ref().filter(|keeper| keeper.txn.has_lost_locks()) else {
-            return Ok(());
-        };
+        let Some(keeper) = &mut self.keeper else { return Ok(()) };
+        // It takes no other step, by which it would hear of that.
+        let kept = keeper.txn.keep_locks().await;
+        if !keeper.txn.has_lost_locks() {
+            return kept.map_err(SqlError::from);
+        }
         let keeper = Keeper::new(&self.node, self.id, keeper.owner).await?;
         let mut txn = self.node.db().begin(TxnOptions { read_only: true, ..TxnOptions::default() });
         txn.begin_statement().await?;

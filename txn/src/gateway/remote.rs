@@ -741,10 +741,11 @@ impl RemoteSession {
         self.is_lost
     }
 
-    /// Whether there is a lease under which it has taken no step: it would not go on under the next one.
+    /// Whether there is a lease under which it has taken no step, so that it would not go on under the next one; or its gateway was given up since.
     pub fn is_behind(&self) -> bool {
         let newest = self.link.newest_lease();
-        self.is_open() && self.link.sessions.lock().lease(self.txn.number) < newest
+        let is_given_up = self.gateway != self.link.gateway();
+        self.is_open() && (is_given_up || self.link.sessions.lock().lease(self.txn.number) < newest)
     }
 
     /// Whether no step can follow.
