@@ -39,15 +39,31 @@ struct Tending {
     verbose: bool,
 }
 
+/// The statement that asks for it.
+#[derive(Clone, Copy)]
+enum Chore<'a> {
+    Vacuum(&'a Vacuum),
+    Analyze(&'a Analyze),
+}
+
 impl Session {
     /// VACUUM: garbage collection, which is always as thorough as FULL and FREEZE ask for. It counts the rows of tables that have
     /// statistics; with ANALYZE it makes those anew.
     pub(super) async fn vacuum(&mut self, vacuum: &Vacuum, sink: &mut dyn ResultSink) -> Result<()> {
         self.check_alone("VACUUM")?;
+        self.tend(Chore::Vacuum(vacuum), TRIES, sink).await
+    }
+
+    /// Does a chore, and begins anew up to `most` times.
+    async fn tend(&mut self, chore: Chore<'_>, most: u32, sink: &mut dyn ResultSink) -> Result<()> {
         let mut tries = 0;
         loop {
-            match self.try_vacuum(vacuum, sink).await {
-                Err(error) if error.fields().retryable && tries < TRIES => tries += 1,
+            let outcome = match chore {
+                Chore::Vacuum(vacuum) => self.try_vacuum(vacuum, sink).await,
+                Chore::Analyze(analyze) => self.try_analyze(analyze, sink).await,
+            };
+            match outcome {
+                Err(error) if error.fields().retryable && tries < most => tries += 1,
                 outcome => return outcome,
             }
             self.rollback().await;
@@ -135,15 +151,7 @@ impl Session {
     pub(super) async fn analyze(&mut self, analyze: &Analyze, sink: &mut dyn ResultSink) -> Result<()> {
         // Else it is not for it alone to begin anew.
         let is_alone = !self.in_block() && !self.routines.is_inside();
-        let mut tries = 0;
-        loop {
-            match self.try_analyze(analyze, sink).await {
-                Err(error) if is_alone && error.fields().retryable && tries < TRIES => tries += 1,
-                outcome => return outcome,
-            }
-            self.rollback().await;
-            self.pause(tries).await;
-        }
+        self.tend(Chore::Analyze(analyze), if is_alone { TRIES } else { 0 }, sink).await
     }
 
     async fn try_analyze(&mut self, analyze: &Analyze, sink: &mut dyn ResultSink) -> Result<()> {
