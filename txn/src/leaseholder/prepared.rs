@@ -639,6 +639,12 @@ impl Leaseholder {
         self.leave_prepared(&prepared, Timestamp::ZERO);
     }
 
+    /// Waits until what was prepared has ended; fails where it is not known how.
+    async fn await_end(&self, prepared: &Prepared) -> Result<(), TxnError> {
+        let is_known = self.unless_over(&CancelToken::default(), prepared.has_ended()).await?;
+        if is_known { Ok(()) } else { Err(self.outcome_unknown()) }
+    }
+
     /// How a transaction has ended, of which the anchor is here. Asked by who has intents of it, and will not settle it any more.
     pub(super) async fn outcome_of(&self, identity: &TxnIdentity) -> Result<Ended, TxnError> {
         let never = CancelToken::default();
@@ -646,9 +652,7 @@ impl Leaseholder {
             && !self.faults.answer_undecided
         {
             prepared.what.latched().into_iter().for_each(LatchSet::want);
-            if !self.unless_over(&never, prepared.has_ended()).await? {
-                return Err(self.outcome_unknown());
-            }
+            self.await_end(&prepared).await?;
         }
         if let Some(record) = self.record_of(identity)? {
             match record.status() {
@@ -679,9 +683,7 @@ impl Leaseholder {
         }
         for prepared in told {
             // Else its record would go while it has intents here.
-            if !self.unless_over(&never, prepared.has_ended()).await? {
-                return Err(self.outcome_unknown());
-            }
+            self.await_end(&prepared).await?;
         }
         self.confirm_newest(&never).await
     }
