@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::effects::Load;
-use cairn_kv::engine::Cf;
+use cairn_kv::engine::{Cf, WriteBatch};
 use cairn_kv::seam::Runtime;
 use cairn_kv::sim::{Link, SimRng};
 use cairn_txn::{
     CancelToken, Db, DbConfig, Faults, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions, Watch,
 };
+use futures_util::FutureExt;
 
 use super::client::assert_nothing_is_left;
 use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id};
@@ -837,6 +838,31 @@ fn a_snapshot_outlives_a_move_of_the_lease_and_a_vacuum() {
             assert!(leaseholder.gc_threshold().micros() > 0, "now it may");
         });
     }
+}
+
+#[test]
+fn a_vacuum_tells_of_corruption_though_its_lease_has_gone() {
+    const DAMAGED: usize = 1 << 20;
+    let cluster = Cluster::new(0, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let (db, machine) = (cluster.db(leader).expect("it runs"), &cluster.machines[leader]);
+        let mut damage = WriteBatch::default();
+        damage.put(Cf::Data, bytes("k"), vec![0_u8; DAMAGED]);
+        machine.traced_engine().write(&damage).expect("written");
+        let (never, before) = (CancelToken::default(), machine.engine.bytes_shown());
+        let mut vacuum = Box::pin(db.collect_all_garbage(&never));
+        // It stands still from when the value was read for it until the lease has moved.
+        while machine.engine.bytes_shown() < before + DAMAGED as u64 {
+            assert!(vacuum.as_mut().now_or_never().is_none());
+            cluster.sleep_ms(1).await;
+        }
+        move_lease(&cluster, leader).await;
+        cluster.sleep_ms(100).await;
+        assert!(!db.has_lease());
+        let outcome = vacuum.await;
+        assert!(matches!(outcome, Err(TxnError::Storage(cairn_kv::Error::Corruption(_)))), "{outcome:?}");
+    });
 }
 
 /// The first rows of a scan come from the leaseholder, the rest from the gateway's own replica, once that has all of it.
