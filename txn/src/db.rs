@@ -566,8 +566,15 @@ impl Db {
             match &self.crew(captain).target() {
                 Target::Local(leaseholder) => {
                     let collected = crate::garbage::collect(leaseholder, &spans, cancel).await;
-                    // However the end of a tenure was met, the next leaseholder can be asked.
-                    collected.map_err(|error| leaseholder.lease().err().unwrap_or(error))?;
+                    collected.map_err(|error| match error {
+                        // So the end of a tenure is met, and the next leaseholder can be asked. A store that has failed says why.
+                        TxnError::Unavailable(_) | TxnError::Ambiguous(_)
+                            if self.store.failure().is_none() =>
+                        {
+                            leaseholder.lease().err().unwrap_or(error)
+                        }
+                        _ => error,
+                    })?;
                 }
                 Target::Remote(_) if cancel.is_canceled() => return Err(TxnError::Canceled),
                 Target::Remote(link) => {
