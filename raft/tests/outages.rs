@@ -241,6 +241,33 @@ fn a_voter_mostly_stands_as_soon_as_a_dead_leaders_support_has_ended() {
     assert!(waited / seeds < 22, "after {} ms on average", waited / seeds);
 }
 
+/// Its streams take a moment, and what it had promised has to end before it promises anew.
+#[test]
+fn a_store_that_has_started_again_takes_only_the_dead_for_silent() {
+    for seed in support::seeds(4) {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let lives = world.up().await;
+            let (again, dead) = ((lives + 1) % NODES, (lives + 2) % NODES);
+            world.sleep(1_000).await;
+            world.crash(again);
+            world.sleep(1_000).await;
+            world.crash(dead);
+            world.isolate(again);
+            world.start(again).await;
+            let store = world.store(again).expect("it runs");
+            for ms in 0..2_000 {
+                if ms == 600 {
+                    world.network.heal();
+                }
+                assert!(!store.is_silent(world.ids[lives]), "seed {seed}: after {ms} ms");
+                world.sleep(1).await;
+            }
+            assert!(store.is_silent(world.ids[dead]), "seed {seed}");
+        });
+    }
+}
+
 /// It goes on asking for support, for one heartbeat longer than a dead one.
 #[test]
 fn a_leader_that_hears_nobody_is_replaced_nearly_as_soon_as_a_dead_one() {
