@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::hlc::Hlc;
-use cairn_kv::seam::{Channel, Disk, Env, NodeId};
+use cairn_kv::seam::{Channel, Clock, Disk, Env, NodeId};
 use cairn_kv::{Result, Timestamp};
 use futures_util::FutureExt;
 use parking_lot::RwLock;
@@ -35,6 +35,10 @@ pub(crate) const HUNG_NANOS: u64 = 200_000_000;
 /// How often it looks meanwhile whether the sync is through: one that was only slow costs no lease while any support is left.
 const HUNG_LOOK_NANOS: u64 = 10_000_000;
 
+/// So many times as long as support lasts others have to be heard by a store that has started: its streams have to be there, and what it
+/// had promised them has to end before they get a new epoch.
+const FIRST_HEARING: u32 = 3;
+
 /// What a store knows of the others.
 pub(crate) struct Cluster {
     pub(crate) terms: RwLock<Terms>,
@@ -43,6 +47,8 @@ pub(crate) struct Cluster {
     /// Whether there are, or were, others: then the tasks run.
     is_met: AtomicBool,
     meeting: tokio::sync::Mutex<()>,
+    /// Monotonic time by which all that live have been heard.
+    heard_by: AtomicU64,
     /// Monotonic time at which the log sync under way began, plus one; zero: none is.
     sync_began: AtomicU64,
     /// Monotonic time at which something that was gathered is to be sent ([`crate::quorum`]).
@@ -65,6 +71,7 @@ impl Cluster {
             peers: RwLock::default(),
             is_met: AtomicBool::new(false),
             meeting: tokio::sync::Mutex::new(()),
+            heard_by: AtomicU64::new(u64::MAX),
             sync_began: AtomicU64::new(0),
             gathers_until: AtomicU64::new(u64::MAX),
             tick_waits: AtomicBool::new(false),
@@ -111,6 +118,16 @@ impl Cluster {
         self.is_met.load(Ordering::Relaxed)
     }
 
+    /// [`crate::Store::is_silent`].
+    pub(crate) fn is_silent(&self, node: NodeId, clock: &dyn Clock) -> bool {
+        if !self.peers.read().contains(&node) {
+            return false;
+        }
+        let terms = self.terms.read();
+        terms.supports(node).is_none()
+            && (terms.has_promised(node) || clock.monotonic_nanos() >= self.heard_by.load(Ordering::Relaxed))
+    }
+
     fn is_hung(&self, nanos: u64) -> bool {
         let began = self.sync_began.load(Ordering::Relaxed);
         began != 0 && nanos + 1 >= began + HUNG_NANOS
@@ -141,6 +158,8 @@ pub(crate) async fn begin_terms(
 /// Starts the tasks.
 pub(crate) fn start(inner: &Arc<Inner>, file: SupportFile) {
     inner.cluster.is_met.store(true, Ordering::SeqCst);
+    let hearing = (inner.config.liveness.support * FIRST_HEARING).as_nanos() as u64;
+    inner.cluster.heard_by.store(inner.env.clock.monotonic_nanos() + hearing, Ordering::Relaxed);
     let runtime = &inner.env.runtime;
     runtime.spawn_dedicated("liveness", Box::pin(keep_alive(Arc::downgrade(inner), file)));
     runtime.spawn_dedicated("raft", Box::pin(receive(Arc::downgrade(inner))));

@@ -445,6 +445,11 @@ impl Terms {
         self.given.get(&store).filter(|given| !given.until.is_zero()).map(|given| given.epoch)
     }
 
+    /// Whether `store` was promised support in this life.
+    pub fn has_promised(&self, store: NodeId) -> bool {
+        self.given.get(&store).is_some_and(|given| !given.said.is_zero())
+    }
+
     /// How often support for this store has begun, by whichever store and life of it.
     pub fn begun(&self) -> u64 {
         self.begun

@@ -373,10 +373,14 @@ impl Store {
     }
 
     /// Whether the store of `node`, which has a replica of a range that this one has too, has not been heard of for as long
-    /// as support lasts.
+    /// as support lasts. One that was not heard since this store started has longer.
     pub fn is_silent(&self, node: NodeId) -> bool {
-        let cluster = &self.inner.cluster;
-        cluster.peers.read().contains(&node) && cluster.terms.read().supports(node).is_none()
+        self.inner.cluster.is_silent(node, &*self.inner.env.clock)
+    }
+
+    /// Whether this store supports that of `node`, which has asked for it lately.
+    pub fn supports(&self, node: NodeId) -> bool {
+        self.inner.cluster.terms.read().supports(node).is_some()
     }
 
     /// Tells from now on when [`Store::lease`] or [`Store::leaseholder_hint`] may have changed, or whose leases there are

@@ -151,7 +151,7 @@ impl Keeper {
         // Stores with replicas ask one another for support: that says that they hear, too.
         let is_there = |node: NodeId| {
             node == mine
-                || if self.has_replica(node) { !self.store.is_silent(node) } else { reached.contains(&node) }
+                || if self.has_replica(node) { self.store.supports(node) } else { reached.contains(&node) }
         };
         let voters = replicas.iter().filter(|replica| replica.role() != ReplicaRole::Learner);
         let (there, away): (Vec<NodeId>, Vec<NodeId>) =
