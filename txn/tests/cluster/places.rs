@@ -541,6 +541,34 @@ fn ranges_are_split_and_leases_moved_from_a_node_that_has_none_of_them() {
     });
 }
 
+/// As one that was replaced: no store misses it.
+#[test]
+fn a_dead_node_without_replicas_is_waited_for_once() {
+    let cluster = five(0);
+    cluster.run(async {
+        cluster.up().await;
+        let db = |node: usize| cluster.db(node).expect("it runs");
+        (0..5).for_each(|node| db(node).on_question(Box::new(|question| question)));
+        cluster.sleep_ms(1_000).await;
+        cluster.crash(4);
+        assert_eq!(db(0).ask_others(bytes("?")).await.len(), 3);
+        db(3).survey().await;
+        let begun = cluster.now_ms();
+        assert_eq!(db(0).ask_others(bytes("?")).await.len(), 3);
+        db(3).survey().await;
+        assert!(cluster.now_ms() < begun + 100, "{} ms", cluster.now_ms() - begun);
+        cluster.sleep_ms(1_000).await;
+        // It is back, and far away: the answer that comes too late has the next one waited for.
+        cluster.start(4).await;
+        db(4).on_question(Box::new(|question| question));
+        let far = Link { delay_nanos: (30_000_000, 31_000_000), ..Link::default() };
+        cluster.network.set_link(id(4), id(0), far);
+        db(0).ask_others(bytes("?")).await;
+        cluster.sleep_ms(100).await;
+        assert_eq!(db(0).ask_others(bytes("?")).await.len(), 4);
+    });
+}
+
 #[test]
 fn a_merge_of_crews_waits_for_as_long_as_replicas_are_copied() {
     let cluster = five(0);
