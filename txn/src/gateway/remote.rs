@@ -1,6 +1,7 @@
 //! The way to a leaseholder on another node: requests are sent until they are answered, or for as long
 //! as there is hope ([`crate::wire`]).
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{LeaseChanges, RangeId, Store};
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::follower::{self, Near};
 use super::open_sessions::{OpenSessions, SentStep, leaves_session};
@@ -47,6 +48,9 @@ const CANCEL_FOR: Duration = GRACE.saturating_mul(2);
 /// ([`crate::leaseholder::tenure`]).
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
 
+/// For so long a node is waited for that has left the last question unanswered: as a rule enough for one that is back.
+const BRIEFLY: Duration = Duration::from_millis(20);
+
 /// A crew's leaseholder on another node, and what all transactions of this node's gateway share towards it.
 pub struct RemoteLeaseholder {
     /// This node's.
@@ -66,6 +70,8 @@ pub struct RemoteLeaseholder {
     gathered: Notify,
     /// Nodes that may have it.
     contacts: Mutex<Vec<NodeId>>,
+    /// Those that have not answered when they were [asked](RemoteLeaseholder::ask_node) last.
+    mute: Arc<Mutex<BTreeSet<NodeId>>>,
     /// The newest that answers have told.
     watch: Mutex<Watch>,
     announcements: AtomicU64,
@@ -178,6 +184,7 @@ impl RemoteLeaseholder {
             leaseholder: AtomicU64::new(leaseholder),
             gathered: Notify::new(),
             contacts: Mutex::default(),
+            mute: Arc::default(),
             watch: Mutex::default(),
             announcements: AtomicU64::new(0),
             // On a cluster it differs from all that can be. So a leaseholder hears of this life, and ends what the last one has left.
@@ -245,8 +252,32 @@ impl RemoteLeaseholder {
     pub async fn ask_node(&self, node: NodeId, body: Body) -> Option<Outcome> {
         let request = request_of(None, body);
         let request = Request { version: WIRE_VERSION, gateway: self.gateway(), ..request };
-        let answer = self.remote.call(node, request.encode_to_vec().into()).await.ok()?;
-        Answer::decode(answer).ok()?.outcome
+        let (remote, mute) = (Arc::clone(&self.remote), Arc::clone(&self.mute));
+        let call = async move {
+            let Ok(answer) = remote.call(node, request.encode_to_vec().into()).await else {
+                mute.lock().insert(node);
+                return None;
+            };
+            mute.lock().remove(&node);
+            Answer::decode(answer).ok()?.outcome
+        };
+        // Of a node that shares no range with this one, as one that was replaced, the store does not know whether it lives.
+        let is_mute = self.mute.lock().contains(&node);
+        if !is_mute || self.store.supports(node) {
+            return call.await;
+        }
+        // An answer that comes too late still shows that it is back.
+        let (runtime, (sender, outcome)) = (&self.store.env().runtime, oneshot::channel());
+        let task = async move {
+            // Nobody may wait any more.
+            let _ = sender.send(call.await);
+        };
+        runtime.spawn("question to a mute node", Box::pin(task));
+        tokio::select! {
+            biased;
+            outcome = outcome => outcome.ok().flatten(),
+            () = runtime.sleep(BRIEFLY) => None,
+        }
     }
 
     /// What sessions there are, for the leaseholder of a new lease, on `node`.
