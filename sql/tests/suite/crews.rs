@@ -145,6 +145,26 @@ fn who_is_told_that_a_split_or_merge_was_canceled_has_not_done_all() {
 }
 
 #[test]
+fn locks_are_shown_with_a_warning_where_a_leaseholder_is_not_reached() {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let [first, leads, other] = lead_apart(&cluster).await;
+        let (mut holder, mut looks) = (connect(&cluster, first).await, connect(&cluster, other).await);
+        holder.sql("SELECT pg_advisory_lock(7)").await;
+        let sql = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'";
+        for is_cut in [false, true] {
+            for (from, to) in [(leads, other), (other, leads)] {
+                cluster.network.set_link(id(from), id(to), Link { cut: is_cut, ..Link::default() });
+            }
+            let mut answers = Texts::default();
+            looks.0.simple_query(sql, &mut answers).await.expect("shown");
+            assert_eq!(answers.rows, ["1"]);
+            assert_eq!(answers.notices.len(), usize::from(is_cut), "{:?}", answers.notices);
+        }
+    });
+}
+
+#[test]
 fn rights_and_table_locks_hold_at_the_leaseholder_of_the_table() {
     let cluster = Cluster::new(1, config());
     cluster.run(async {

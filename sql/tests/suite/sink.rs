@@ -19,6 +19,8 @@ pub struct Answers<R> {
     pub tag: String,
     /// Payloads of notifications.
     pub heard: Vec<String>,
+    /// Messages of notices and warnings.
+    pub notices: Vec<String>,
     /// Each row is sent as it comes, and cannot be taken back then.
     sends: bool,
     /// So many were.
@@ -75,7 +77,9 @@ impl<R: Row> ResultSink for Answers<R> {
     }
     fn empty_query(&mut self) {}
     fn suspended(&mut self) {}
-    fn notice(&mut self, _: Severity, _: &SqlError) {}
+    fn notice(&mut self, _: Severity, notice: &SqlError) {
+        self.notices.push(notice.message().to_string());
+    }
     fn parameter_status(&mut self, _: &str, _: &str) {}
     fn notification(&mut self, _: i32, _: &str, payload: &str) {
         self.heard.push(payload.into());
