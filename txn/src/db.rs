@@ -10,7 +10,7 @@ use cairn_kv::effects::Load;
 use cairn_kv::seam::BoxFuture;
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Boundary, RangeId, Store};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::mpsc;
@@ -673,8 +673,30 @@ impl Db {
     /// All locks in memory, held or waited for, wherever the leaseholder is.
     pub async fn all_locks(&self, cancel: &CancelToken) -> Result<Vec<LockEntry>, TxnError> {
         let crews = self.crews();
-        let mut tables =
-            try_join_all(crews.iter().map(|crew| self.lock_table(crew, cancel))).await?.into_iter();
+        let tables = try_join_all(crews.iter().map(|crew| self.lock_table(crew, cancel))).await?;
+        Ok(self.as_one(tables))
+    }
+
+    /// The same without those of crews whose leaseholders are not reached, and the captains of these. The first crew is needed.
+    pub async fn reached_locks(
+        &self,
+        cancel: &CancelToken,
+    ) -> Result<(Vec<LockEntry>, Vec<RangeId>), TxnError> {
+        let crews = self.crews();
+        let answers = join_all(crews.iter().map(|crew| self.lock_table(crew, cancel))).await;
+        let (mut tables, mut unreached) = (Vec::new(), Vec::new());
+        for (crew, answer) in crews.iter().zip(answers) {
+            match answer {
+                Err(TxnError::Unavailable(_)) if crew.captain != FIRST_RANGE => unreached.push(crew.captain),
+                table => tables.push(table?),
+            }
+        }
+        Ok((self.as_one(tables), unreached))
+    }
+
+    /// The locks of crews, of which the first crew is the first.
+    fn as_one(&self, tables: Vec<Vec<LockEntry>>) -> Vec<LockEntry> {
+        let mut tables = tables.into_iter();
         let mut all = tables.next().unwrap_or_default();
         if self.is_apart() {
             // Who has a strong lock anywhere has it at the first crew.
@@ -683,10 +705,10 @@ impl Db {
             );
             all.sort_by(|a, b| (&a.key, !a.granted).cmp(&(&b.key, !b.granted)));
         }
-        Ok(all)
+        all
     }
 
-    /// The same of one crew.
+    /// The locks of one crew.
     pub(crate) async fn lock_table(
         &self,
         crew: &Crew,

@@ -140,7 +140,9 @@ impl SystemScan {
         }
         if matches!(view.name, "pg_locks" | "pg_stat_activity") {
             // They are in the leaseholder's memory.
-            cx.node.look_up_locks(cx.cancel).await?;
+            for warning in cx.node.look_up_locks(cx.cancel).await? {
+                cx.eval.session.warn(warning);
+            }
         }
         if matches!(view.name, "pg_stat_activity" | "pg_stat_ssl" | "pg_stat_database") {
             // Some are on other nodes.

@@ -35,6 +35,10 @@ pub trait SessionView: Send + Sync {
     fn check_cancel(&self) -> Result<()> {
         Ok(())
     }
+    /// Has the client warned when the statement has run.
+    fn warn(&self, message: String) {
+        let _ = message;
+    }
     /// Effective role.
     fn current_user(&self) -> String;
     /// Role the session began with.

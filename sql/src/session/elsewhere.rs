@@ -17,6 +17,7 @@ use super::past::catalog_of_rights;
 use super::view::View;
 use super::{ConnectionInfo, Encryption, SessionEntry, SqlNode};
 use crate::catalog::{Oid, oids};
+use crate::expr::SessionView;
 use crate::role::{Role, Roles, denied};
 use crate::types::network::Inet;
 use crate::{Result, SqlError, SqlState};
@@ -379,9 +380,5 @@ impl View {
             self.warn(format!("backend with PID {pid} did not terminate within {patience} milliseconds"));
         }
         Ok(patience == 0)
-    }
-
-    fn warn(&self, message: String) {
-        self.effects.lock().warnings.push(SqlError::new(SqlState::WARNING, message));
     }
 }

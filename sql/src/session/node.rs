@@ -291,11 +291,13 @@ impl SqlNode {
         &self.secret
     }
 
-    /// Asks the leaseholder for all locks, for [`SqlNode::seen_locks`].
-    pub async fn look_up_locks(&self, cancel: &CancelToken) -> Result<()> {
-        let locks = self.db.all_locks(cancel).await?;
+    /// Asks the leaseholders for all locks, for [`SqlNode::seen_locks`]. Returns a warning for each that is not reached.
+    pub async fn look_up_locks(&self, cancel: &CancelToken) -> Result<Vec<String>> {
+        let (locks, unreached) = self.db.reached_locks(cancel).await?;
         *self.locks.lock() = locks.into();
-        Ok(())
+        let warning =
+            |range| format!("the leaseholder of range {range} is not reached: its locks are left out");
+        Ok(unreached.into_iter().map(warning).collect())
     }
 
     /// The locks that there were when they were looked up last.

@@ -313,6 +313,10 @@ impl SessionView for View {
         if u128::from(runs) > timeout.as_micros() { Err(SqlError::statement_timeout()) } else { Ok(()) }
     }
 
+    fn warn(&self, message: String) {
+        self.effects.lock().warnings.push(SqlError::new(SqlState::WARNING, message));
+    }
+
     fn trigger_depth(&self) -> i32 {
         self.effects.lock().trigger_depth
     }
