@@ -56,7 +56,9 @@ struct AtHand {
 
 /// Held by a transaction that leaves a state for another.
 #[derive(Debug)]
-pub struct Leaving;
+pub struct Leaving {
+    state: Oid,
+}
 
 /// Values taken but not yet handed out: at least one.
 #[derive(Clone, Copy)]
@@ -203,11 +205,17 @@ impl Sequences {
         let stored = SequenceState::decode(stored.as_deref(), sequence)?;
         txn.put(key, Bytes::from_static(MOVED)).await?;
         // From now on who wants a value waits for the transaction.
-        let leaving = Arc::new(Leaving);
+        let leaving = Arc::new(Leaving { state: sequence.state });
         let mut in_use = self.in_use.lock();
         let at_hand = in_use.entry(sequence.state).or_default();
         at_hand.leaving = Arc::downgrade(&leaving);
         Ok((at_hand.stands_at(stored, sequence).unwrap_or(stored), leaving))
+    }
+
+    /// A transaction that leaves a state is about to commit. The new one may go on with the values that are at hand, so statements
+    /// that still run with the old one must not get them.
+    pub fn give_up(&self, leaving: &Leaving) {
+        self.in_use.lock().remove(&leaving.state);
     }
 
     /// Has a new sequence stand where another one does for `reader`.

@@ -423,6 +423,7 @@ impl SqlNode {
         let mut publication = Publication { node: Arc::clone(self), guard: None, done: false };
         let turn = Arc::clone(&self.publication).write_owned();
         publication.guard = Some(unless_canceled(txn.cancel_token(), turn).await?);
+        changes.leaving.iter().for_each(|leaving| self.sequences.give_up(leaving));
         let outcome = txn.commit().await;
         match &outcome {
             Ok(ts) => self.publish(changes, *ts),
