@@ -1,5 +1,7 @@
 //! Locks that a session keeps between its transactions, advisory ones and that of its temporary tables, at a node without the lease.
 
+use std::sync::Arc;
+
 use cairn_sql::SqlState;
 use cairn_sql::ddl::garbage;
 use cairn_sql::session::SqlNode;
@@ -75,4 +77,49 @@ fn a_temporary_table_that_was_collected_is_not_taken_for_empty() {
             assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN), "given up: {is_given_up}");
         });
     }
+}
+
+/// The node with the lease, and a session at another one that has run `makes`, and whose lock is forgotten.
+async fn forgotten(cluster: &Cluster, makes: &str) -> (Arc<SqlNode>, Client) {
+    let first = cluster.up().await;
+    let near = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+    let far = SqlNode::open(cluster.db((first + 1) % NODES).expect("it runs")).await.expect("opens");
+    let (mut other, mut client) = (Client::new(&near, 1), Client::new(&far, 2));
+    other.sql("CREATE TABLE t (n int)").await;
+    // Nothing is collected before there is a threshold, which a new leaseholder does not raise at once.
+    cluster.sleep_ms(4_000).await;
+    other.sql("VACUUM t").await;
+    client.sql(makes).await;
+    forget(cluster, first, true).await;
+    (near, client)
+}
+
+const TABLE: &str = "CREATE TEMPORARY TABLE mine (n int); INSERT INTO mine VALUES (1)";
+
+#[test]
+fn nothing_goes_on_with_temporary_relations_that_were_collected() {
+    for (makes, uses) in [
+        (TABLE, "ALTER TABLE mine ALTER n TYPE bigint"),
+        (TABLE, "COPY mine FROM STDIN"),
+        ("CREATE TEMPORARY SEQUENCE s; SELECT nextval('s')", "SELECT nextval('s')"),
+    ] {
+        let cluster = Cluster::new(1, config());
+        cluster.run(async {
+            let (near, mut client) = forgotten(&cluster, makes).await;
+            garbage::collect(&near).await.expect("collects");
+            let outcome = client.run(uses).await.map_err(|error| error.state());
+            assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN), "{uses}");
+        });
+    }
+}
+
+#[test]
+fn temporary_relations_that_nobody_has_collected_outlive_their_lock() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let makes = format!("{TABLE}; CREATE TEMPORARY SEQUENCE s; ALTER SEQUENCE s RESTART 7");
+        let (_near, mut client) = forgotten(&cluster, &makes).await;
+        client.sql("ALTER TABLE mine ALTER n TYPE bigint").await;
+        assert_eq!(client.sql("SELECT n, nextval('s') FROM mine").await, ["1|7"]);
+    });
 }
