@@ -26,6 +26,19 @@ pub struct Temporary {
     pub relations: BTreeMap<Oid, Arc<TableDesc>>,
 }
 
+impl Temporary {
+    /// What is listed as garbage of them, as long as nobody has collected it.
+    pub fn listed(&self) -> Vec<Oid> {
+        self.relations.values().flat_map(|table| listed_ids(table)).collect()
+    }
+}
+
+/// What holds the rows of a temporary relation, or the state of a sequence.
+fn listed_ids(table: &TableDesc) -> Vec<Oid> {
+    let state = table.sequence.as_ref().map(|sequence| sequence.state);
+    table.indexes.iter().map(|index| index.id).chain(state).collect()
+}
+
 impl SchemaChanges {
     /// Whether the catalog is as the node has it.
     pub fn is_plain(&self) -> bool {
@@ -131,13 +144,12 @@ impl Ddl<'_> {
     /// Lists what holds the rows of a temporary relation as garbage, as far as it is new.
     pub(super) async fn list_temporary(&mut self, table: &TableDesc) -> Result<()> {
         let catalog = self.catalog();
-        let old = catalog.get(table.id);
-        let known = |id: Oid| old.is_some_and(|old| old.indexes.iter().any(|index| index.id == id));
+        let known: Vec<Oid> = catalog.get(table.id).map_or_else(Vec::new, |old| listed_ids(old));
         let reason = garbage::Reason::Temporary(self.changes.temporary.owner);
-        let state = table.sequence.as_ref().filter(|_| old.is_none()).map(|sequence| sequence.state);
-        let new = table.indexes.iter().map(|index| index.id).filter(|id| !known(*id));
-        for id in new.chain(state) {
-            garbage::list(self.txn, id, reason).await?;
+        for id in listed_ids(table) {
+            if !known.contains(&id) {
+                garbage::list(self.txn, id, reason).await?;
+            }
         }
         Ok(())
     }

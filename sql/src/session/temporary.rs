@@ -63,8 +63,8 @@ impl Session {
         txn.rollback().await;
         let listed = listed?;
         self.keeper = Some(keeper);
-        let mut indexes = self.resting.temporary.relations.values().flat_map(|table| &table.indexes);
-        if indexes.all(|index| listed.iter().any(|(id, _)| *id == u64::from(index.id))) {
+        let is_listed = |own: Oid| listed.iter().any(|(id, _)| *id == u64::from(own));
+        if self.resting.temporary.listed().into_iter().all(is_listed) {
             return Ok(());
         }
         let count = self.resting.count + 1;

@@ -635,6 +635,8 @@ impl Session {
     async fn try_schema_change(&mut self, utility: &Utility, sink: &mut dyn ResultSink) -> Result<String> {
         // With its triggers and with the query that fills a table: after a conflict all of that is done again.
         self.txn.as_deref_mut().expect("the caller opened one").txn.begin_statement().await?;
+        // Of a table that is written anew nobody could tell any more that its rows were collected.
+        Box::pin(self.keep_temporary()).await?;
         if let Utility::Truncate(truncate) = utility {
             self.fire_truncate(truncate, TriggerTiming::Before).await?;
         }
@@ -839,6 +841,7 @@ impl Session {
                 if self.txn.as_ref().is_some_and(|t| t.options.read_only) {
                     return Err(read_only("COPY FROM"));
                 }
+                Box::pin(self.keep_temporary()).await?;
                 self.lock_for_copy(table).await?;
                 for other in rules.used().filter(|other| other.id != table.id) {
                     self.lock_for_copy(other).await?;
