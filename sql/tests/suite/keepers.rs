@@ -1,6 +1,7 @@
 //! Locks that a session keeps between its transactions, advisory ones and that of its temporary tables, at a node without the lease.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use cairn_sql::SqlState;
 use cairn_sql::ddl::garbage;
@@ -122,4 +123,33 @@ fn temporary_relations_that_nobody_has_collected_outlive_their_lock() {
         client.sql("ALTER TABLE mine ALTER n TYPE bigint").await;
         assert_eq!(client.sql("SELECT n, nextval('s') FROM mine").await, ["1|7"]);
     });
+}
+
+#[test]
+fn a_collector_that_is_cut_short_leaves_no_temporary_table_that_passes_for_whole() {
+    for polls in 1..200 {
+        let cluster = Cluster::new(1, config());
+        let is_through = cluster.run(async {
+            let (near, mut client) = forgotten(&cluster, TABLE).await;
+            // It goes at each place where it waits, as with its node or its lease.
+            let (mut collects, mut left) = (Box::pin(garbage::collect(&near)), polls);
+            let is_through = std::future::poll_fn(|context| {
+                left -= 1;
+                let is_through = collects.as_mut().poll(context).is_ready();
+                if is_through || left == 0 { Poll::Ready(is_through) } else { Poll::Pending }
+            })
+            .await;
+            drop(collects);
+            cluster.sleep_ms(100).await;
+            match client.run("SELECT n FROM mine").await {
+                Ok(rows) => assert_eq!(rows, ["1"], "after {polls} polls"),
+                Err(error) => assert_eq!(error.state(), SqlState::ADMIN_SHUTDOWN, "after {polls} polls"),
+            }
+            is_through
+        });
+        if is_through {
+            return;
+        }
+    }
+    panic!("the collector does not come to an end");
 }
