@@ -49,7 +49,8 @@ pub enum Reason {
     Dropped,
     /// Being built: garbage unless the building succeeds.
     Building,
-    /// Of a temporary relation: garbage as soon as nobody holds the object with this OID.
+    /// Of a temporary relation: garbage as soon as nobody holds the object with this OID. That is its session's, or its own
+    /// once a collector has taken it from the session.
     Temporary(Oid),
 }
 
@@ -64,7 +65,7 @@ impl Reason {
 }
 
 /// Whose lock tells that what is listed as temporary is in use.
-fn owner_of(reason: &[u8]) -> Option<Oid> {
+pub fn owner_of(reason: &[u8]) -> Option<Oid> {
     let (kind, owner) = reason.split_first()?;
     (*kind == 3).then(|| owner.try_into().ok().map(Oid::from_be_bytes)).flatten()
 }
@@ -147,7 +148,10 @@ pub async fn collect(node: &Arc<SqlNode>) -> Result<usize> {
         gone.push((index, listing.1));
     }
     for gone in gone.chunks(TOGETHER) {
-        remove(node, gone).await?;
+        let taken = remove(node, gone).await?;
+        if !taken.is_empty() {
+            remove(node, &taken).await?;
+        }
     }
     Ok(remaining)
 }
@@ -157,11 +161,14 @@ pub async fn collect(node: &Arc<SqlNode>) -> Result<usize> {
 /// One may have been listed while it was built, and have been finished since the list was read. It is
 /// not being built when this begins, so a transaction that finished it has committed, and the
 /// listing, locked here, says whether one did.
-async fn remove(node: &Arc<SqlNode>, gone: &[(Oid, Bytes)]) -> Result<()> {
+///
+/// What is still a session's is only taken from that, and returned as it is listed then. Else a session that has lost its lock
+/// would go on with what was cleared, where the commit behind that fails.
+async fn remove(node: &Arc<SqlNode>, gone: &[(Oid, Bytes)]) -> Result<Vec<(Oid, Bytes)>> {
     let options = TxnOptions { lock_timeout: Some(PATIENCE), ..TxnOptions::default() };
     let mut txn = node.db().begin(options);
     txn.begin_statement().await?;
-    let (mut spans, mut cleared) = (Vec::new(), Vec::new());
+    let (mut spans, mut cleared, mut taken) = (Vec::new(), Vec::new(), Vec::new());
     for (index, reason) in gone {
         let owner = owner_of(reason);
         match txn.lock(&object_lock(owner.unwrap_or(*index)), IN_USE).await {
@@ -169,7 +176,13 @@ async fn remove(node: &Arc<SqlNode>, gone: &[(Oid, Bytes)]) -> Result<()> {
             Err(TxnError::LockTimeout) => continue,
             locked => locked?,
         }
-        if txn.get_for_update(&system_key(ids::GARBAGE, u64::from(*index))).await?.as_ref() == Some(reason) {
+        if txn.get_for_update(&system_key(ids::GARBAGE, u64::from(*index))).await?.as_ref() != Some(reason) {
+            continue;
+        }
+        if owner.is_some_and(|owner| owner != *index) {
+            list(&mut txn, *index, Reason::Temporary(*index)).await?;
+            taken.push((*index, Reason::Temporary(*index).encode()));
+        } else {
             let (start, end) = (key::index_prefix(*index), key::index_end(*index));
             spans.push((Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end)));
             cleared.push((*index, owner.is_some()));
@@ -184,7 +197,7 @@ async fn remove(node: &Arc<SqlNode>, gone: &[(Oid, Bytes)]) -> Result<()> {
         }
     }
     txn.commit().await?;
-    Ok(())
+    Ok(taken)
 }
 
 /// The list now or as it was.

@@ -7,7 +7,7 @@ use cairn_txn::{Txn, TxnOptions};
 use super::{Building, Session, SqlNode};
 use crate::catalog::Oid;
 use crate::catalog::store::scan_all;
-use crate::ddl::garbage::IN_USE;
+use crate::ddl::garbage::{IN_USE, owner_of};
 use crate::ddl::{SchemaChanges, Temporary, object_lock};
 use crate::storage::ids;
 use crate::{Result, SqlError, SqlState};
@@ -61,7 +61,8 @@ impl Session {
         txn.begin_statement().await?;
         let listed = scan_all(&mut txn, ids::GARBAGE).await;
         txn.rollback().await;
-        let listed = listed?;
+        let mut listed = listed?;
+        listed.retain(|(_, reason)| owner_of(reason) == Some(keeper.owner));
         self.keeper = Some(keeper);
         let is_listed = |own: Oid| listed.iter().any(|(id, _)| *id == u64::from(own));
         if self.resting.temporary.listed().into_iter().all(is_listed) {
