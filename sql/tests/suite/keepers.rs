@@ -153,3 +153,29 @@ fn a_collector_that_is_cut_short_leaves_no_temporary_table_that_passes_for_whole
     }
     panic!("the collector does not come to an end");
 }
+
+#[test]
+fn a_session_at_a_node_that_is_cut_off_does_not_go_on_with_advisory_locks() {
+    for behind in [0, 1] {
+        let cluster = Cluster::new(1, config());
+        cluster.run(async {
+            let first = cluster.up().await;
+            let lonely = (first + behind) % NODES;
+            let third =
+                SqlNode::open(cluster.db((first + 2) % NODES).expect("it runs")).await.expect("opens");
+            let node = SqlNode::open(cluster.db(lonely).expect("it runs")).await.expect("opens");
+            let (mut other, mut client) = (Client::new(&third, 1), Client::new(&node, 2));
+            client.sql("SELECT pg_advisory_lock(1)").await;
+            cluster.isolate(lonely);
+            cluster.sleep_ms(5_000).await;
+            assert_eq!(
+                other.sql("SELECT pg_try_advisory_lock(1)::int, pg_try_advisory_lock(2)::int").await,
+                ["1|1"]
+            );
+            assert!(client.run("SELECT 1").await.is_err(), "{behind} behind the leaseholder");
+            let mut late = Client::new(&node, 3);
+            late.sql("BEGIN").await;
+            assert!(late.run("SELECT pg_advisory_lock(2)").await.is_err(), "{behind} behind the leaseholder");
+        });
+    }
+}
