@@ -794,6 +794,25 @@ impl Txn {
         Ok(())
     }
 
+    /// [`Txn::keep_locks`], which fails also where this node is cut off, and so would not hear that they are gone. For locks on which
+    /// something rests that no commit looks at.
+    pub async fn confirm_locks(&mut self) -> Result<(), TxnError> {
+        if !self.db.store().is_alone() {
+            let (asking, sides) = self.sides();
+            let cancel = &asking.options.cancel;
+            for side in sides {
+                match side.participant {
+                    Participant::Here(here) => {
+                        let now = asking.db.now().await?;
+                        here.leaseholder.confirm_read(now, cancel).await?;
+                    }
+                    Participant::There(there) => there.link().be_heard(cancel).await?,
+                }
+            }
+        }
+        self.keep_locks().await
+    }
+
     /// `reads`: what is newest of the key is read next, at the snapshot. Where that is not drawn yet, it is drawn behind the
     /// lock.
     pub(crate) async fn lock_hashed(
