@@ -169,6 +169,25 @@ async fn a_node_is_drained_and_goes_on_without_clients() {
     load.end(&cluster.nodes[leader]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_is_not_drained_that_could_not_be_stopped() {
+    let root = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(root.path(), 3);
+    let followers = with(&cluster.until(|rows| is_settled(rows, 3)), "voter");
+    let (gone, needed) = (at(&cluster, &followers[0]), at(&cluster, &followers[1]));
+    let host = cluster.nodes[needed].rpc_address();
+    let (success, said, error) = run(&["node", "drain", "--host", &host, &followers[0]]);
+    assert!(success, "{said}{error}");
+    let refused = || {
+        let (success, said, error) = run(&["node", "drain", "--host", &host, &followers[1]]);
+        assert!(!success && error.contains(&format!("node {} is", followers[0])), "{said}{error}");
+    };
+    refused();
+    cluster.nodes[gone].kill();
+    refused();
+    cluster.nodes[needed].connect().await.batch_execute("CREATE TABLE t (a int)").await.unwrap();
+}
+
 #[test]
 fn the_last_node_is_neither_drained_nor_decommissioned() {
     let root = tempfile::tempdir().unwrap();
