@@ -126,6 +126,12 @@ impl admin_server::Admin for Service {
         if !replication::may_drain(place).await {
             return Err(Status::failed_precondition("no other node can take the lease"));
         }
+        // Beforehand: it would take clients again only after it was stopped.
+        if let Some(missed) = status::missed_without(place.peer().node, &status::of_all(place).await) {
+            return Err(Status::failed_precondition(format!(
+                "node {missed} is drained or cannot be reached: without this one, too, no quorum would be left"
+            )));
+        }
         if place.clients.phase() == Phase::Serving {
             place.clients.enter(Phase::Draining);
             if let Some(opened) = place.opened() {

@@ -25,6 +25,9 @@ pub const LEARNER: &str = "learner";
 /// The part of one that votes already, and will when the change of voters under way is done.
 const INCOMING: &str = "voter (incoming)";
 
+/// The part of one that votes until then.
+const OUTGOING: &str = "voter (outgoing)";
+
 /// How this node is.
 pub async fn of_this(place: &Place) -> NodeStatus {
     let stage = place.stage();
@@ -115,6 +118,24 @@ pub fn voters(nodes: &[NodeStatus]) -> Option<usize> {
     of_crews.map(|replicas| replicas.iter().filter(will_vote).count()).max()
 }
 
+/// A voter for want of which some crew would have no quorum if `node` were stopped. One that is drained may be stopped at any time.
+pub fn missed_without(node: u64, nodes: &[NodeStatus]) -> Option<u64> {
+    let stays = |voter: u64| nodes.iter().any(|of| of.peer.node == voter && of.is_live && !of.is_draining);
+    for replicas in nodes.iter().flat_map(|of| of.replicas.chunk_by(|a, b| a.captain == b.captain)) {
+        // While voters change there are two quorums.
+        for changing in [INCOMING, OUTGOING] {
+            let voting = replicas.iter().filter(|replica| replica.role == VOTER || replica.role == changing);
+            let voters: Vec<u64> = voting.map(|replica| replica.node).collect();
+            let missed: Vec<u64> =
+                voters.iter().copied().filter(|voter| *voter != node && !stays(*voter)).collect();
+            if voters.contains(&node) && !missed.is_empty() && 2 * (missed.len() + 1) >= voters.len() {
+                return Some(missed[0]);
+            }
+        }
+    }
+    None
+}
+
 /// Whether all leaseholders have said where their replicas are.
 pub fn are_all_told(nodes: &[NodeStatus]) -> bool {
     let told = crews_told(nodes);
@@ -152,7 +173,7 @@ fn replicas_of(captain: RangeId, progress: &[ReplicaProgress]) -> Vec<ReplicaSta
             ReplicaRole::Voter => VOTER,
             ReplicaRole::Learner => LEARNER,
             ReplicaRole::VoterIncoming => INCOMING,
-            ReplicaRole::VoterOutgoing | ReplicaRole::LearnerNext => "voter (outgoing)",
+            ReplicaRole::VoterOutgoing | ReplicaRole::LearnerNext => OUTGOING,
         }
         .to_owned(),
         matched: replica.matched,
