@@ -144,6 +144,26 @@ fn who_is_told_that_a_split_or_merge_was_canceled_has_not_done_all() {
     });
 }
 
+/// Followers apply an entry later than its leader answers.
+#[test]
+fn a_node_shows_the_ranges_that_it_has_just_split_or_merged() {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let mut client = connect(&cluster, (first + 1) % NODES).await;
+        client.sql("CREATE TABLE u (id int PRIMARY KEY)").await;
+        for (change, ranges) in [
+            ("SPLIT AT VALUES (1)", 2),
+            ("SPLIT AT VALUES (2), (3)", 4),
+            ("MERGE AT VALUES (1), (2)", 2),
+            ("MERGE AT VALUES (3)", 1),
+        ] {
+            client.sql(&format!("ALTER TABLE u {change}")).await;
+            assert_eq!(client.sql("SHOW RANGES FROM TABLE u").await.len(), ranges, "{change}");
+        }
+    });
+}
+
 #[test]
 fn locks_are_shown_with_a_warning_where_a_leaseholder_is_not_reached() {
     let cluster = Cluster::new(0, config());
