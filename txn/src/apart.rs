@@ -36,6 +36,9 @@ pub(crate) const MOST_CREWS: usize = 64;
 /// How long what may pass is waited for: a lease on its way, a replica that is behind, a large transaction.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// How long it may take until a node knows what a leaseholder has done.
+const HEARD_WITHIN: Duration = Duration::from_secs(1);
+
 /// Between two attempts.
 const TRY_AGAIN: Duration = Duration::from_millis(10);
 
@@ -88,6 +91,21 @@ impl Db {
         };
         self.patiently(cancel, split).await?;
         self.fill_crew(from, &span, cancel).await
+    }
+
+    /// Waits until it is known here that ranges begin with all of these keys, or with none: a leaseholder answers before others have
+    /// applied that. Not for long, as somebody may have undone it; and being canceled undoes nothing.
+    pub async fn hear_of_bounds(&self, keys: &[Bytes], are_bounds: bool, cancel: &CancelToken) {
+        let is_known = || {
+            let ranges = self.store().known();
+            keys.iter().all(|at| ranges.find(at).is_some_and(|range| range.start == *at) == are_bounds)
+        };
+        let env = self.store().env();
+        let until = env.clock.monotonic_nanos() + HEARD_WITHIN.as_nanos() as u64;
+        while !is_known() && !cancel.is_canceled() && env.clock.monotonic_nanos() < until {
+            env.runtime.sleep(TRY_AGAIN).await;
+            self.survey().await;
+        }
     }
 
     /// The captain that begins with a key.

@@ -146,18 +146,20 @@ impl Session {
         }
         // No rollback undoes what follows: a commit behind it would call canceled what is done.
         self.commit().await?;
-        for key in keys {
+        for key in &keys {
             if self.cancel.is_canceled() {
                 return Err(TxnError::Canceled.into());
             }
             if split.merges {
-                self.node.db().merge_until(&key, &self.cancel).await?;
+                self.node.db().merge_until(key, &self.cancel).await?;
             } else if split.apart {
-                self.node.db().lead_apart(&key, &end, &self.cancel).await?;
+                self.node.db().lead_apart(key, &end, &self.cancel).await?;
             } else {
-                self.node.db().split(&key).await?;
+                self.node.db().split(key).await?;
             }
         }
+        // The next statement goes by what is known here: SHOW RANGES, or how far APART reaches.
+        Box::pin(self.node.db().hear_of_bounds(&keys, !split.merges, &self.cancel)).await;
         Ok(tag.into())
     }
 
