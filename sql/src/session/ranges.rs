@@ -266,8 +266,7 @@ impl Session {
             let end = if range.end.is_empty() { &behind[..] } else { (&range.end[..]).min(&behind[..]) };
             let bytes = size::of_span(self.node.db(), (&range.start[..]).max(&first[..]), end);
             let bytes = bytes.map_err(cairn_txn::TxnError::from)?;
-            let stores: Vec<String> =
-                range.replicas.iter().map(|replica| replica.store.to_string()).collect();
+            let stores: Vec<String> = range.members().keys().map(NodeId::to_string).collect();
             let row = [
                 bound(&range.start),
                 bound(&range.end),
