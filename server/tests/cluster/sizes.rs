@@ -79,3 +79,33 @@ async fn a_table_grows_splits_is_emptied_and_merges_while_others_write() {
         assert_eq!((row.get::<_, i32>(0), row.get::<_, i32>(1)), (count, count));
     }
 }
+
+/// With threads, unlike in the simulator, a proposer can hear that its entry is applied before the new bounds are to be seen.
+#[tokio::test(flavor = "multi_thread")]
+async fn ranges_follow_their_captain_when_a_large_crew_becomes_two() {
+    let root = tempfile::tempdir().unwrap();
+    let ports = [(); 4].map(|()| (free_port(), free_port()));
+    let join = ports.map(|(_, rpc)| rpc);
+    let launch = |(at, (sql, rpc)): (usize, (u16, u16))| {
+        let options = ["--range-max-size", "128KiB", "--crew-max-size", "1MiB"];
+        Node::launch_with_options(&root.path().join(format!("n{at}")), sql, rpc, &join, &options)
+    };
+    let cluster = Cluster { nodes: ports.into_iter().enumerate().map(launch).collect() };
+    cluster.nodes[0].ask(&["init"]).unwrap();
+    cluster.nodes.iter().for_each(Node::serves);
+    cluster.until(|rows| rows.iter().filter(|row| row.replica == "voter").count() == 3);
+    let client = cluster.nodes[0].connect().await;
+    client.batch_execute("CREATE TABLE t (id int PRIMARY KEY, filler text)").await.unwrap();
+    let fill = "INSERT INTO t SELECT i, repeat(md5(i::text), 6) FROM generate_series(1, 8000) i";
+    client.batch_execute(fill).await.unwrap();
+    let start = Instant::now();
+    loop {
+        let rows = client.query("SHOW RANGES FROM TABLE t", &[]).await.unwrap();
+        let crews: Vec<i64> = rows.iter().map(|row| row.get("crew")).collect();
+        if crews.windows(2).any(|two| two[0] != 1 && two[0] == two[1]) {
+            return;
+        }
+        assert!(start.elapsed() < Duration::from_secs(60), "{crews:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
