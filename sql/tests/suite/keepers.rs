@@ -7,17 +7,20 @@ use cairn_sql::SqlState;
 use cairn_sql::ddl::garbage;
 use cairn_sql::session::SqlNode;
 
-use crate::cluster::{Cluster, NODES};
+use crate::cluster::{Cluster, NODES, delayed, id};
 use crate::many_rows::move_lease;
 use crate::nodes::{Client, config};
 
-/// The leaseholder forgets what the node behind it has: it gives that one up, or the lease goes to the third node and comes back.
+/// The leaseholder forgets what the node behind it has: it gives that one up, or the lease goes to the third node, which hears of it too late, and comes back.
 async fn forget(cluster: &Cluster, first: usize, is_given_up: bool) {
     if is_given_up {
         let gateway = cluster.db((first + 1) % NODES).expect("it runs").gateway().expect("it is remote");
         cluster.db(first).expect("it runs").gateway_gone(gateway);
     } else {
-        move_lease(cluster, (first + 2) % NODES).await;
+        let (gateway, third) = ((first + 1) % NODES, (first + 2) % NODES);
+        cluster.network.set_link(id(gateway), id(third), delayed(200));
+        move_lease(cluster, third).await;
+        cluster.network.heal();
         move_lease(cluster, first).await;
     }
     cluster.sleep_ms(4_000).await;
@@ -55,6 +58,25 @@ fn a_session_at_work_keeps_its_advisory_locks_while_the_lease_moves() {
             client.sql("SELECT 1").await;
         }
         assert_eq!(other.sql("SELECT pg_try_advisory_lock(1)::int").await, ["0"]);
+    });
+}
+
+#[test]
+fn an_idle_session_keeps_its_advisory_locks_while_the_lease_moves() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let near = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+        let far = SqlNode::open(cluster.db((first + 1) % NODES).expect("it runs")).await.expect("opens");
+        let (mut other, mut client) = (Client::new(&near, 1), Client::new(&far, 2));
+        client.sql("SELECT pg_advisory_lock(1)").await;
+        for to in [2, 0, 1, 2, 0] {
+            move_lease(&cluster, (first + to) % NODES).await;
+            cluster.sleep_ms(50).await;
+            assert_eq!(other.sql("SELECT pg_try_advisory_lock(1)::int").await, ["0"]);
+        }
+        assert_eq!(client.sql("SELECT pg_advisory_unlock(1)::int").await, ["1"]);
+        assert_eq!(other.sql("SELECT pg_try_advisory_lock(1)::int").await, ["1"]);
     });
 }
 

@@ -12,7 +12,7 @@ use cairn_txn::{
 use tokio::sync::Notify;
 
 use super::bytes;
-use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id, is_retried};
+use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, delayed, id, is_retried};
 
 /// A key of each crew.
 const KEYS: [&str; 3] = ["a", "m", "t"];
@@ -141,10 +141,6 @@ async fn put_blindly(db: Arc<Db>, keys: &[&'static str]) -> Result<(), TxnError>
         txn.put(bytes(key), bytes("new")).await?;
     }
     txn.commit().await.map(|_| ())
-}
-
-fn delayed(ms: u64) -> Link {
-    Link { delay_nanos: (ms * 1_000_000, ms * 1_000_000), ..Link::default() }
 }
 
 /// Round trips between nodes that a commit of all three keys takes, at the node that leads the first.
@@ -746,13 +742,15 @@ fn a_transaction_whose_session_was_lost_commits_nothing_behind_a_savepoint() {
         futures_util::join!(txn.get_for_update(b"a"), is_sent_again).0.expect("free");
         txn.put(bytes("a"), bytes("new")).await.expect("buffered");
         txn.put(bytes("m"), bytes("new")).await.expect("the first is laid");
-        // It takes no step between two moves.
+        // The leaseholder in between hears of it too late.
+        cluster.network.set_link(id(gateway), id(other), delayed(200));
         for to in [other, first] {
             while cluster.server_of(b"a", 1_000).await != to {
                 cluster.cede_key(b"a", to).await;
                 cluster.sleep_ms(5).await;
             }
         }
+        cluster.network.heal();
         let savepoint = txn.savepoint();
         assert!(is_retried(&txn.put(bytes("t"), bytes("new")).await));
         txn.rollback_to(savepoint).await.expect("it has locked nothing since");

@@ -14,7 +14,7 @@ use cairn_txn::{
 use futures_util::FutureExt;
 
 use super::client::assert_nothing_is_left;
-use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, id};
+use super::cluster::{Cluster, MOST_OFF_MICROS, NODES, delayed, id};
 use super::{bytes, get, put, put_again};
 
 fn options(isolation: Isolation) -> TxnOptions {
@@ -149,6 +149,64 @@ fn a_transaction_of_another_node_outlives_the_lease() {
             });
         }
     }
+}
+
+/// Nor does one that waits for a lock take any step.
+#[test]
+fn a_transaction_that_takes_no_step_outlives_many_leases() {
+    for seed in 0..6 {
+        // In every other world it has intents.
+        let max_buffer_bytes = if seed % 2 == 0 { 1 } else { DbConfig::default().max_buffer_bytes };
+        let cluster = Cluster::new(seed, DbConfig { max_buffer_bytes, ..DbConfig::default() });
+        cluster.run(async {
+            let mut leader = cluster.up().await;
+            let db = cluster.db((leader + 2) % NODES).expect("it runs");
+            let mut txn = db.begin(options(Isolation::Serializable));
+            assert_eq!(txn.get_for_update(b"a").await.expect("free"), None);
+            for key in ["a", "f", "e"] {
+                txn.put(bytes(key), bytes("1")).await.expect("put");
+            }
+            let waits = async {
+                let mut waiter = db.begin(options(Isolation::ReadCommitted));
+                waiter.lock(b"x", LockStrength::Exclusive).await.expect("free");
+                let found = waiter.get_for_update(b"a").await.expect("granted");
+                waiter.rollback().await;
+                found
+            };
+            let idles = async {
+                for pause in [50, 50, 3_000, 50, 50] {
+                    cluster.sleep_ms(pause).await;
+                    leader = move_lease(&cluster, leader).await;
+                }
+                txn.commit().await.expect("it goes on");
+            };
+            let (found, ()) = futures_util::join!(waits, idles);
+            assert_eq!(found, Some(bytes("1")), "seed {seed}: its lock was kept");
+            assert_eq!(get(&db, "f").await.expect("get"), Some(bytes("1")), "seed {seed}");
+        });
+    }
+}
+
+/// Its gateway has told of it, and is answered under that lease.
+#[test]
+fn a_transaction_that_one_leaseholder_has_not_taken_up_does_not_go_on_at_the_next() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let (next, far) = ((leader + 1) % NODES, (leader + 2) % NODES);
+        let mut txn = cluster.db(far).expect("it runs").begin(options(Isolation::ReadCommitted));
+        txn.lock(b"x", LockStrength::Exclusive).await.expect("free");
+        cluster.network.set_link(id(far), id(next), delayed(200));
+        move_lease(&cluster, leader).await;
+        cluster.network.heal();
+        let mut between = cluster.db(next).expect("it leads").begin(options(Isolation::ReadCommitted));
+        assert!(between.try_lock(b"x", LockStrength::Exclusive).await.expect("asked"));
+        between.rollback().await;
+        cluster.sleep_ms(1_000).await;
+        move_lease(&cluster, next).await;
+        let kept = txn.keep_locks().await;
+        assert!(matches!(kept, Err(TxnError::Retry { .. })), "{kept:?}");
+    });
 }
 
 /// Rows go on coming in bulk. Those whose answer was lost with the lease come again, and are not in their own way.

@@ -17,6 +17,10 @@ pub const MOST_OFF_MICROS: u64 = 80_000;
 
 pub const NODES: usize = 3;
 
+pub fn delayed(ms: u64) -> Link {
+    Link { delay_nanos: (ms * 1_000_000, ms * 1_000_000), ..Link::default() }
+}
+
 pub struct Cluster {
     /// Stands for the world outside: it does not crash.
     pub outside: Env,
