@@ -779,7 +779,7 @@ impl Txn {
         self.participant.is_lost() || self.aside.iter().any(|side| side.participant.is_lost())
     }
 
-    /// Fails where its locks are gone. For who takes no step for long, as while loading: locks outlive a lease only if one was taken under it
+    /// Fails where its locks are gone. For who takes no step for long, as while loading, and so would not hear that they have not outlived a lease
     /// ([`crate::leaseholder::resume`]). Nobody is asked unless there is a new one, or this node was given up.
     pub async fn keep_locks(&mut self) -> Result<(), TxnError> {
         if self.has_lost_locks() {

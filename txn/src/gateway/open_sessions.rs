@@ -42,12 +42,25 @@ struct Open {
     txn: TxnRef,
     /// The lease under which the last one was taken.
     lease: u64,
+    /// The newest lease that has said that it has taken the session up, and behind which step.
+    taken_up: Option<(u64, u64)>,
+    /// The last step that was sent.
+    sent: u64,
     locks: Vec<OpenLock>,
     bytes: usize,
     /// The transaction, from when it has sent intents.
     laid: Option<Identity>,
     /// The leaseholder has more of it than is known here, or may have ended it.
     is_bound: bool,
+}
+
+impl Open {
+    /// The newest lease that is known to have had the session.
+    fn known_to(&self) -> u64 {
+        // A step that skips one ends a session that was resumed, whether that is heard here or not.
+        let taken_up = self.taken_up.filter(|(_, step)| self.sent <= step + 1);
+        taken_up.map_or(self.lease, |(lease, _)| lease.max(self.lease))
+    }
 }
 
 /// A step under way.
@@ -153,7 +166,17 @@ impl OpenSessions {
         let number = self.next;
         self.next += 1;
         let txn = TxnRef { number, step: 0, ..txn };
-        let open = Open { gateway, txn, lease: 0, locks: Vec::new(), bytes: 0, laid: None, is_bound: false };
+        let open = Open {
+            gateway,
+            txn,
+            lease: 0,
+            taken_up: None,
+            sent: 0,
+            locks: Vec::new(),
+            bytes: 0,
+            laid: None,
+            is_bound: false,
+        };
         self.open.insert(number, open);
         number
     }
@@ -182,6 +205,25 @@ impl OpenSessions {
     /// The lease under which the transaction's last step was taken; zero: none was.
     pub fn lease(&self, number: u64) -> u64 {
         self.open.get(&number).map_or(0, |open| open.lease)
+    }
+
+    /// The same, for the step of `txn` that is about to be sent.
+    pub fn next_step(&mut self, txn: TxnRef) -> u64 {
+        let Some(open) = self.open.get_mut(&txn.number) else { return 0 };
+        open.sent = txn.step;
+        open.lease
+    }
+
+    /// The leaseholder of `lease` says that it has gone on with these sessions.
+    pub fn taken_up(&mut self, lease: u64, txns: &[TxnRef]) {
+        if lease < self.fence {
+            return;
+        }
+        for txn in txns {
+            if let Some(open) = self.open.get_mut(&txn.number) {
+                open.taken_up = Some((lease, txn.step));
+            }
+        }
     }
 
     /// A request was answered under `lease`, and this step, if it is one, was taken, with this outcome; false: that is an
@@ -272,7 +314,7 @@ impl OpenSessions {
             return Vec::new();
         }
         let goes_on = |open: &&Open| {
-            let had_it = open.lease + 1 == lease || (unsure && open.txn.step > 0);
+            let had_it = open.known_to() + 1 == lease || (unsure && open.txn.step > 0);
             // Whoever asks again may not have heard the first answer, and have taken the intents for abandoned.
             let is_unasked = open.laid.is_none() || is_first;
             open.gateway == gateway && !open.is_bound && had_it && is_unasked
@@ -286,5 +328,28 @@ impl OpenSessions {
         let told =
             |open: &Open| OpenSession { txn: open.txn, locks: open.locks.clone(), laid: open.laid.clone() };
         sessions.map(told).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::Done;
+
+    #[test]
+    fn a_session_that_was_taken_up_goes_on_unless_a_step_was_skipped() {
+        for (sent, going_on) in [(1, 1), (2, 1), (3, 0)] {
+            let (mut sessions, gateway) = (OpenSessions::default(), Gateway::default());
+            let number = sessions.begin(gateway, TxnRef::default());
+            let txn = TxnRef { number, step: 1, ..TxnRef::default() };
+            let step = SentStep::of(gateway, txn, &Request::default());
+            assert!(sessions.settle(Some(&step), 1, &Outcome::Done(Done {})));
+            sessions.heard(1, 0);
+            assert_eq!(sessions.tell(gateway, 2, 0, false).len(), 1);
+            sessions.heard(2, 0);
+            sessions.taken_up(2, &[txn]);
+            assert_eq!(sessions.next_step(TxnRef { step: sent, ..txn }), 1);
+            assert_eq!(sessions.tell(gateway, 3, 0, false).len(), going_on, "step {sent}");
+        }
     }
 }

@@ -78,6 +78,8 @@ pub struct RemoteLeaseholder {
     /// What was announced last: oldest read and oldest transaction.
     announced: Mutex<(u64, u64)>,
     announcing: Duty,
+    /// Sessions were told of: the next announcement is due at once.
+    has_told: Arc<Notify>,
     sessions: Mutex<OpenSessions>,
     gc_threshold: AtomicU64,
     follower_reads: AtomicU64,
@@ -190,6 +192,7 @@ impl RemoteLeaseholder {
             // On a cluster it differs from all that can be. So a leaseholder hears of this life, and ends what the last one has left.
             announced: Mutex::new((0, u64::from(store.is_alone()))),
             announcing: Duty::default(),
+            has_told: Arc::default(),
             sessions: Mutex::default(),
             gc_threshold: AtomicU64::new(0),
             follower_reads: AtomicU64::new(0),
@@ -205,7 +208,8 @@ impl RemoteLeaseholder {
     /// Has the background announce until the crew has ended, unless it does.
     pub(crate) fn keep_announcing(self: &Arc<RemoteLeaseholder>) {
         if self.announcing.take() {
-            self.store.env().runtime.spawn("announcements", Box::pin(announce(Arc::downgrade(self))));
+            let task = announce(Arc::downgrade(self), Arc::clone(&self.has_told));
+            self.store.env().runtime.spawn("announcements", Box::pin(task));
         }
     }
 
@@ -292,6 +296,10 @@ impl RemoteLeaseholder {
             (gateway, open.tell(gateway, lease, nanos, unsure), open.oldest())
         };
         self.gathered.notify_waiters();
+        if !sessions.is_empty() {
+            // They outlive this lease, too, only if it is heard by then that they were taken up.
+            self.has_told.notify_one();
+        }
         let announcement = 1 + self.announcements.fetch_add(1, Ordering::SeqCst);
         let oldest_read = self.live.oldest().0;
         *self.announced.lock() = (oldest_read, oldest_txn);
@@ -706,11 +714,15 @@ pub fn clock_too_far_ahead() -> TxnError {
 }
 
 /// Tells the leaseholder, while this gateway has nothing to ask, that it lives and what it reads: a leaseholder that
-/// has changed does not know. That nothing is read any more is told once.
-async fn announce(link: Weak<RemoteLeaseholder>) {
+/// has changed does not know. That nothing is read any more is told once. The answer says which sessions it has taken up.
+async fn announce(link: Weak<RemoteLeaseholder>, has_told: Arc<Notify>) {
     loop {
         let Some(env) = link.upgrade().map(|link| link.store.env().clone()) else { return };
-        env.runtime.sleep(ANNOUNCE_EVERY).await;
+        tokio::select! {
+            biased;
+            () = has_told.notified() => {}
+            () = env.runtime.sleep(ANNOUNCE_EVERY) => {}
+        }
         let Some(link) = link.upgrade() else { return };
         if link.announcing.is_over(|| link.has_ended()) {
             return;
@@ -719,7 +731,10 @@ async fn announce(link: Weak<RemoteLeaseholder>) {
         let oldest_read = link.live.oldest().0;
         let has_something = oldest_read != 0 || !link.sessions.lock().is_empty();
         if has_something || announced != (oldest_read, link.oldest_txn()) {
-            let _ = link.look(None, Body::Announce(Announce {}), None, &CancelToken::default()).await;
+            let reply = link.look(None, Body::Announce(Announce {}), None, &CancelToken::default()).await;
+            if let Ok(Reply { lease, outcome: Outcome::TakenUp(taken), .. }) = reply {
+                link.sessions.lock().taken_up(lease, &taken.txns);
+            }
         }
     }
 }
@@ -780,7 +795,7 @@ impl RemoteSession {
         self.is_lost
     }
 
-    /// Whether there is a lease under which it has taken no step, so that it would not go on under the next one; or its gateway was given up since.
+    /// Whether there is a lease under which it has taken no step, and which may not have it; or its gateway was given up since.
     pub fn is_behind(&self) -> bool {
         let newest = self.link.newest_lease();
         let is_given_up = self.gateway != self.link.gateway();
@@ -881,7 +896,7 @@ impl RemoteSession {
             self.txn.number = self.link.sessions.lock().begin(self.gateway, self.txn);
         }
         self.txn.step += 1;
-        self.txn.lease = self.link.sessions.lock().lease(self.txn.number);
+        self.txn.lease = self.link.sessions.lock().next_step(self.txn);
         let link = &self.link;
         let Cancel { number, step } = Cancel { number: self.txn.number, step: self.txn.step };
         let expected = expected.map(WatchRef::from);

@@ -15,6 +15,14 @@
 //! is seen again here; that must be the very version, and the commit validates it as ever (R12). A commit may have taken
 //! effect under the old lease though its answer did not come: its marker tells (R7).
 //!
+//! **A session that takes no step** is answered all the same: a gateway that has told of some announces at once, and the answer names
+//! those that were *taken up*. That is as good as an answer to the last step under this lease. The session had its locks when the lease
+//! before ended, and here before anything was served; so, lease by lease, nobody else has had them. Having told proves nothing: that may
+//! have come too late, or a lock have been refused. From then on it loses them as any session does: with its gateway, which then is not
+//! certain or is expelled, or by a step that its gateway has sent. One such step only a resumed session has: that which skips one, and
+//! ends it. So who has sent more than the next step does not count on having been taken up. A lease that is over before its
+//! answer has come ends the sessions that are not answered under it.
+//!
 //! **Intents** stay where they are: recovery leaves them to their gateway ([`super::recovery`]). They are all there. What was
 //! answered is in the log, what was not is laid again. The old leaseholder has removed none of them, unless it was told to end
 //! the transaction, which then does nothing but end, or to commit it, and of those a gateway does not tell. Of others with
@@ -139,7 +147,7 @@ impl Leaseholder {
         let relocked = self.relock(who, &open, &mut locks);
         if matches!(relocked, Ok(true)) {
             let session = Arc::new(Session::resumed(who, open.txn.step, locks, holder.clone()));
-            match self.gateways.resume(gateway, open.txn.number, session) {
+            match self.gateways.resume(gateway, open.txn, session) {
                 Ok(()) => return Ok(true),
                 Err(Over(refused)) => locks = refused,
             }

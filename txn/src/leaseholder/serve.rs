@@ -201,7 +201,9 @@ impl Leaseholder {
             return Ok(Outcome::NoSession(Done {}));
         }
         let looked = match body {
-            Body::Announce(_) => return Ok(DONE),
+            Body::Announce(_) => {
+                return Ok(Outcome::TakenUp(wire::TakenUp { txns: self.gateways.taken_up(gateway) }));
+            }
             Body::Points(points) if !is_step => self.serve_points(points, holder, &never).await,
             Body::Chunk(chunk) => self.serve_chunk(chunk, holder, &never).await,
             Body::Refresh(refresh) => self.serve_refresh(refresh, holder, &never).await,

@@ -42,6 +42,8 @@ struct Known {
     /// Keeps what its reads need.
     pin: Option<Pin>,
     sessions: BTreeMap<u64, Arc<Session>>,
+    /// Those that came with the lease, as they were told. Some may have ended.
+    resumed: Vec<TxnRef>,
     ended: Ended,
     /// Number, step and answer of sessions that ended last.
     answers: VecDeque<(u64, u64, Outcome)>,
@@ -225,19 +227,29 @@ impl Gateways {
     }
 
     /// A session goes on that was begun under an earlier lease.
-    pub fn resume(&self, gateway: Gateway, number: u64, session: Arc<Session>) -> Result<(), Over> {
+    pub fn resume(&self, gateway: Gateway, txn: TxnRef, session: Arc<Session>) -> Result<(), Over> {
         let mut known = self.known.lock();
         if let Some(entry) = known.get_mut(&gateway.node)
             && entry.incarnation == gateway.incarnation
             && !entry.is_gone
-            && !entry.ended.contains(number)
-            && !entry.sessions.contains_key(&number)
+            && !entry.ended.contains(txn.number)
+            && !entry.sessions.contains_key(&txn.number)
         {
-            entry.sessions.insert(number, session);
+            entry.sessions.insert(txn.number, session);
+            entry.resumed.push(txn);
             return Ok(());
         }
         let kept = session.turn.lock().kept.take();
         Err(Over(kept.expect("it has done nothing").locks))
+    }
+
+    /// The sessions of `gateway` that were resumed, and are still there.
+    pub fn taken_up(&self, gateway: Gateway) -> Vec<TxnRef> {
+        let mut known = self.known.lock();
+        let entry = known.get_mut(&gateway.node).filter(|known| known.incarnation == gateway.incarnation);
+        let Some(Known { resumed, sessions, .. }) = entry else { return Vec::new() };
+        resumed.retain(|txn| sessions.contains_key(&txn.number));
+        resumed.clone()
     }
 
     /// A session lacks a step: it is none, nor is it begun again. Returns what it was.
@@ -274,6 +286,7 @@ impl Known {
             announcement: 0,
             pin: None,
             sessions: BTreeMap::new(),
+            resumed: Vec::new(),
             ended: Ended::default(),
             answers: VecDeque::new(),
         }

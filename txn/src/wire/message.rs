@@ -115,7 +115,7 @@ pub struct TxnRef {
 /// What is asked for.
 #[derive(Clone, PartialEq, ::prost::Oneof)]
 pub enum Body {
-    /// Nothing: the request only announces.
+    /// The request only announces, and is told which sessions were taken up.
     #[prost(message, tag = "16")]
     Announce(Announce),
     /// Points. A step where it has objects locked: they are read behind that.
@@ -494,6 +494,14 @@ pub struct Told {
     /// Those that can go on.
     #[prost(message, repeated, tag = "5")]
     pub sessions: Vec<OpenSession>,
+}
+
+/// The sessions that a leaseholder has gone on with when a gateway told of them, and still has.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakenUp {
+    /// Each as it was told.
+    #[prost(message, repeated, tag = "1")]
+    pub txns: Vec<TxnRef>,
 }
 
 /// A session between two steps.
@@ -931,7 +939,7 @@ pub struct Answer {
     /// How it went.
     #[prost(
         oneof = "Outcome",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 61, 70, 72"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 61, 70, 72, 77"
     )]
     pub outcome: Option<Outcome>,
 }
@@ -1008,6 +1016,9 @@ pub enum Outcome {
     /// The locks that are waited for at a node.
     #[prost(message, tag = "72")]
     Queues(Queues),
+    /// The answer to an announcement.
+    #[prost(message, tag = "77")]
+    TakenUp(TakenUp),
 }
 
 /// Nothing to tell.
