@@ -209,6 +209,22 @@ fn a_transaction_that_one_leaseholder_has_not_taken_up_does_not_go_on_at_the_nex
     });
 }
 
+/// It hears neither of a new lease nor that it was given up.
+#[test]
+fn a_node_that_is_cut_off_does_not_say_that_it_has_its_locks() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let far = (leader + 1) % NODES;
+        let mut txn = cluster.db(far).expect("it runs").begin(TxnOptions::default());
+        txn.lock(b"x", LockStrength::Exclusive).await.expect("free");
+        cluster.isolate(far);
+        cluster.sleep_ms(3_500).await;
+        assert_eq!(cluster.db(leader).expect("it runs").describe_locks(), "", "it was taken for dead");
+        assert!(txn.keep_locks().await.is_err());
+    });
+}
+
 /// Rows go on coming in bulk. Those whose answer was lost with the lease come again, and are not in their own way.
 #[test]
 fn rows_in_bulk_outlive_the_lease() {
