@@ -780,7 +780,7 @@ impl Txn {
     }
 
     /// Fails where its locks are gone. For who takes no step for long, as while loading, and so would not hear that they have not outlived a lease
-    /// ([`crate::leaseholder::resume`]). Nobody is asked unless there is a new one, or this node was given up.
+    /// ([`crate::leaseholder::resume`]). Nobody is asked unless there is a new one, or this node was given up or is cut off.
     pub async fn keep_locks(&mut self) -> Result<(), TxnError> {
         if self.has_lost_locks() {
             return Err(changed_leaseholder());

@@ -795,11 +795,14 @@ impl RemoteSession {
         self.is_lost
     }
 
-    /// Whether there is a lease under which it has taken no step, and which may not have it; or its gateway was given up since.
+    /// Whether there is a lease under which it has taken no step, and which may not have it; or its gateway was given up since. Also where
+    /// either may be so without this node's having heard of it.
     pub fn is_behind(&self) -> bool {
-        let newest = self.link.newest_lease();
-        let is_given_up = self.gateway != self.link.gateway();
-        self.is_open() && (is_given_up || self.link.sessions.lock().lease(self.txn.number) < newest)
+        let link = &self.link;
+        let newest = link.newest_lease();
+        let is_given_up = self.gateway != link.gateway();
+        let is_cut_off = !link.is_heard() || (link.hints == Hints::OfStore && link.undoubted().is_none());
+        self.is_open() && (is_given_up || is_cut_off || link.sessions.lock().lease(self.txn.number) < newest)
     }
 
     /// Whether no step can follow.

@@ -522,7 +522,7 @@ impl There {
         self.step_as_planned(asking, locks, nothing(), planned).await.map(|_| ())
     }
 
-    /// Takes a step that does nothing, if none was taken under the newest lease, or since its gateway was given up.
+    /// Takes a step that does nothing, where the session may be gone ([`RemoteSession::is_behind`]).
     pub(crate) async fn keep_session(
         &mut self,
         asking: &Asking<'_>,
