@@ -1,4 +1,4 @@
-//! Locks that a session keeps between its transactions, advisory ones and that of its temporary tables, at a node without the lease.
+//! Locks that a session keeps between its transactions, advisory ones and that of its temporary tables, while leaseholders change.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -77,6 +77,45 @@ fn an_idle_session_keeps_its_advisory_locks_while_the_lease_moves() {
         }
         assert_eq!(client.sql("SELECT pg_advisory_unlock(1)::int").await, ["1"]);
         assert_eq!(other.sql("SELECT pg_try_advisory_lock(1)::int").await, ["1"]);
+    });
+}
+
+#[test]
+fn a_session_of_the_leaseholders_own_node_keeps_its_advisory_locks_while_the_lease_moves() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let near = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+        let far = SqlNode::open(cluster.db((first + 1) % NODES).expect("it runs")).await.expect("opens");
+        let (mut client, mut other) = (Client::new(&near, 1), Client::new(&far, 2));
+        client.sql("SELECT pg_advisory_lock(1)").await;
+        // Longer than a gateway may be silent.
+        cluster.sleep_ms(3_000).await;
+        for to in [2, 0, 1] {
+            move_lease(&cluster, (first + to) % NODES).await;
+            cluster.sleep_ms(50).await;
+            assert_eq!(other.sql("SELECT pg_try_advisory_lock(1)::int").await, ["0"]);
+        }
+        assert_eq!(client.sql("SELECT pg_advisory_unlock(1)::int").await, ["1"]);
+        assert_eq!(other.sql("SELECT pg_try_advisory_lock(1)::int").await, ["1"]);
+    });
+}
+
+#[test]
+fn a_session_of_a_leaseholder_that_was_cut_off_does_not_go_on_without_its_advisory_locks() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let near = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+        let far = SqlNode::open(cluster.db((first + 1) % NODES).expect("it runs")).await.expect("opens");
+        let (mut client, mut other) = (Client::new(&near, 1), Client::new(&far, 2));
+        client.sql("SELECT pg_advisory_lock(1)").await;
+        cluster.isolate(first);
+        cluster.sleep_ms(3_000).await;
+        assert_eq!(other.sql("SELECT pg_try_advisory_lock(1)::int").await, ["1"]);
+        cluster.network.heal();
+        let outcome = client.run("SELECT 1").await.map_err(|error| error.state());
+        assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN));
     });
 }
 
