@@ -118,6 +118,9 @@ pub struct TxnOptions {
     /// It fails where PostgreSQL would, though it might get past that: its snapshot does not move past a row that it wants to
     /// change, and it commits above others' snapshots where it can ([`crate::gateway::foresight`]).
     pub is_strict: bool,
+    /// Its locks are to outlive a lease of this node, too: it asks a leaseholder here by messages, as one elsewhere, which takes longer
+    /// ([`crate::leaseholder::resume`]).
+    pub is_lasting: bool,
 }
 
 /// A scan of `[start, end)`.

@@ -164,6 +164,7 @@ impl Session {
             cancel: self.cancel.clone(),
             lock_timeout: self.settings.timeout("lock_timeout"),
             is_strict: !self.settings.flag("cairn.retry_conflicts"),
+            is_lasting: false,
         };
         self.txn = Some(Box::new(Transaction {
             txn: self.node.db().begin(options.clone()),

@@ -214,8 +214,10 @@ impl View {
     }
 
     /// The transaction that holds the session's advisory locks.
-    fn begin_keeper(&self) -> Txn {
-        self.node.db().begin(TxnOptions { lock_timeout: None, ..self.beside() })
+    fn begin_keeper(&self, wait: Wait) -> Txn {
+        // A lock of a transaction need not last longer than that does, and is taken more often.
+        let is_lasting = matches!(wait, Wait::Lock { of_transaction: false, .. });
+        self.node.db().begin(TxnOptions { lock_timeout: None, is_lasting, ..self.beside() })
     }
 
     /// Process ids of the sessions that one waits for, each once. `of_locks`: only because of what they have locked.
@@ -280,7 +282,7 @@ impl View {
         }
         self.effects.lock().uses_advisory = true;
         let timeout = self.settings.timeout("lock_timeout");
-        let done = self.advisory.lock().await.serve(wait, args, timeout, || self.begin_keeper()).await?;
+        let done = self.advisory.lock().await.serve(wait, args, timeout, || self.begin_keeper(wait)).await?;
         Ok(match wait {
             Wait::Unlock { shared } => {
                 if !done {

@@ -6,6 +6,8 @@
 //! knows of no difference but that a leaseholder elsewhere draws the snapshot with the first read, which spares a round trip.
 //! Such a read is asked for at zero.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
@@ -33,7 +35,7 @@ use crate::{Db, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
 pub(crate) enum Participant {
     /// It is on this node.
     Here(Here),
-    /// It is on another one, or nobody knows where.
+    /// It is on another one, or nobody knows where; or it is asked as if it were ([`TxnOptions::is_lasting`]).
     There(Box<There>),
 }
 
@@ -204,6 +206,10 @@ impl Participant {
     /// The leaseholder at `target`.
     pub(crate) fn at(target: Target, db: &Db, options: &TxnOptions) -> Participant {
         match target {
+            Target::Local(leaseholder) if options.is_lasting && !db.store().is_alone() => {
+                let link = Arc::clone(&db.crew(leaseholder.captain).link);
+                Participant::There(Box::new(There::new(link, options)))
+            }
             Target::Local(leaseholder) => Participant::Here(Here::new(leaseholder, db.node, options)),
             Target::Remote(link) => Participant::There(Box::new(There::new(link, options))),
         }
