@@ -790,8 +790,18 @@ impl Txn {
         }
         let (asking, sides) = self.sides();
         for side in sides {
-            if let Some(there) = side.participant.there() {
-                there.keep_session(&asking, side.locks).await?;
+            // A leaseholder that is cut off goes on until it hears of the next one, which may have given the locks to others.
+            let here = asking.db.crew(side.captain).leaseholder();
+            let confirmed = match here {
+                Some(leaseholder) => leaseholder.confirm_newest(&asking.options.cancel).await,
+                None => Ok(()),
+            };
+            match (side.participant.there(), confirmed) {
+                (Some(there), Ok(())) => there.keep_session(&asking, side.locks, false).await?,
+                (Some(there), Err(TxnError::Retry { .. })) => {
+                    there.keep_session(&asking, side.locks, true).await?
+                }
+                (_, confirmed) => confirmed?,
             }
         }
         Ok(())
