@@ -788,12 +788,17 @@ impl Txn {
         if self.has_lost_locks() {
             return Err(changed_leaseholder());
         }
+        if self.db.store().is_alone() && !self.participant.is_there() {
+            return Ok(());
+        }
+        // Not the last timestamp: a node that has stood still has drawn none.
+        let now = self.db.store().hlc().reading();
         let (asking, sides) = self.sides();
         for side in sides {
             // A leaseholder that is cut off goes on until it hears of the next one, which may have given the locks to others.
             let here = asking.db.crew(side.captain).leaseholder();
             let confirmed = match here {
-                Some(leaseholder) => leaseholder.confirm_newest(&asking.options.cancel).await,
+                Some(leaseholder) => leaseholder.confirm_read(now, &asking.options.cancel).await,
                 None => Ok(()),
             };
             match (side.participant.there(), confirmed) {
@@ -805,25 +810,6 @@ impl Txn {
             }
         }
         Ok(())
-    }
-
-    /// [`Txn::keep_locks`], which fails also where this node is cut off, and so would not hear that they are gone. For locks on which
-    /// something rests that no commit looks at.
-    pub async fn confirm_locks(&mut self) -> Result<(), TxnError> {
-        if !self.db.store().is_alone() {
-            let (asking, sides) = self.sides();
-            let cancel = &asking.options.cancel;
-            for side in sides {
-                match side.participant {
-                    Participant::Here(here) => {
-                        let now = asking.db.now().await?;
-                        here.leaseholder.confirm_read(now, cancel).await?;
-                    }
-                    Participant::There(there) => there.link().be_heard(cancel).await?,
-                }
-            }
-        }
-        self.keep_locks().await
     }
 
     /// `reads`: what is newest of the key is read next, at the snapshot. Where that is not drawn yet, it is drawn behind the

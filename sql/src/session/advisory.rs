@@ -167,7 +167,7 @@ impl Advisory {
     /// The same, where the keeper may not have heard of it: it takes no step while the locks are only held.
     async fn confirm(&mut self) -> Result<()> {
         let kept = match &mut self.keeper {
-            Some(keeper) if !self.held.is_empty() => keeper.confirm_locks().await,
+            Some(keeper) if !self.held.is_empty() => keeper.keep_locks().await,
             _ => Ok(()),
         };
         self.check()?;

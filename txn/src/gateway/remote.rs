@@ -438,14 +438,6 @@ impl RemoteLeaseholder {
         self.sessions.lock().is_heard(nanos)
     }
 
-    /// Asks the leaseholder, unless that has answered lately: then it is known whether this gateway was given up.
-    pub async fn be_heard(&self, cancel: &CancelToken) -> Result<(), TxnError> {
-        if !self.is_heard() {
-            self.look(None, Body::Announce(Announce {}), None, cancel).await?;
-        }
-        Ok(())
-    }
-
     /// Looks that this node's own replica has answered.
     pub fn follower_reads(&self) -> u64 {
         self.follower_reads.load(Ordering::Relaxed)
