@@ -541,6 +541,28 @@ fn ranges_are_split_and_leases_moved_from_a_node_that_has_none_of_them() {
     });
 }
 
+/// That one goes on answering it, as it hears of no other.
+#[test]
+fn a_node_that_is_cut_off_with_the_leaseholder_does_not_say_that_it_has_its_locks() {
+    let cluster = five(0);
+    cluster.run(async {
+        let first = cluster.up().await;
+        let begin = |node: usize| cluster.db(node).expect("it runs").begin(TxnOptions::default());
+        let mut txn = begin(3);
+        txn.lock(b"x", LockStrength::Exclusive).await.expect("free");
+        txn.keep_locks().await.expect("it has them");
+        cluster.isolate(first);
+        cluster.isolate(3);
+        for (from, to) in [(first, 3), (3, first)] {
+            cluster.network.set_link(id(from), id(to), Link::default());
+        }
+        cluster.sleep_ms(3_000).await;
+        let mut other = begin((first + 1) % 3);
+        assert!(other.try_lock(b"x", LockStrength::Exclusive).await.expect("asked"));
+        assert!(txn.keep_locks().await.is_err());
+    });
+}
+
 /// As one that was replaced: no store misses it.
 #[test]
 fn a_dead_node_without_replicas_is_waited_for_once() {
