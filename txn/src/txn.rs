@@ -783,7 +783,7 @@ impl Txn {
     }
 
     /// Fails where its locks are gone. For who takes no step for long, as while loading, and so would not hear that they have not outlived a lease
-    /// ([`crate::leaseholder::resume`]). Nobody is asked unless there is a new one, or this node was given up or is cut off.
+    /// ([`crate::leaseholder::resume`]). Fails also where this node or the leaseholder is cut off. That is asked a few times a second at most.
     pub async fn keep_locks(&mut self) -> Result<(), TxnError> {
         if self.has_lost_locks() {
             return Err(changed_leaseholder());
@@ -791,22 +791,16 @@ impl Txn {
         if self.db.store().is_alone() && !self.participant.is_there() {
             return Ok(());
         }
-        // Not the last timestamp: a node that has stood still has drawn none.
-        let now = self.db.store().hlc().reading();
         let (asking, sides) = self.sides();
         for side in sides {
-            // A leaseholder that is cut off goes on until it hears of the next one, which may have given the locks to others.
-            let here = asking.db.crew(side.captain).leaseholder();
-            let confirmed = match here {
-                Some(leaseholder) => leaseholder.confirm_read(now, &asking.options.cancel).await,
-                None => Ok(()),
-            };
-            match (side.participant.there(), confirmed) {
-                (Some(there), Ok(())) => there.keep_session(&asking, side.locks, false).await?,
-                (Some(there), Err(TxnError::Retry { .. })) => {
-                    there.keep_session(&asking, side.locks, true).await?
+            match side.participant {
+                // One that is cut off goes on until it hears of the next one, which may have given the locks to others.
+                Participant::Here(here) => {
+                    // Not the last timestamp: a node that has stood still has drawn none.
+                    let now = asking.db.store().hlc().reading();
+                    here.leaseholder.confirm_read(now, &asking.options.cancel).await?;
                 }
-                (_, confirmed) => confirmed?,
+                Participant::There(there) => there.keep_session(&asking, side.locks).await?,
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ use crate::leaseholder::propose::{GRACE, given_up, no_timestamp};
 use crate::leaseholder::watched::Watch;
 use crate::wire::convert::malformed;
 use crate::wire::{
-    Announce, Answer, Body, CallError, Cancel, Chunk, End, FindCommit, Gateway, LoadEntries,
+    Announce, Answer, Body, CallError, Cancel, Chunk, Draw, End, FindCommit, Gateway, LoadEntries,
     MAX_MESSAGE_BYTES, NodeId, NotLeaseholder, Objects, Outcome, Remote, Request, Rows, Span, Tell, Told,
     TxnRef, WIRE_VERSION, WatchRef,
 };
@@ -47,6 +47,9 @@ const CANCEL_FOR: Duration = GRACE.saturating_mul(2);
 /// How often the background announces. Who says nothing for longer is taken for dead
 /// ([`crate::leaseholder::tenure`]).
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
+
+/// For so long a leaseholder is believed that has shown that it has the lease: less than it takes to replace one that is cut off.
+const BELIEVED_FOR: Duration = Duration::from_millis(200);
 
 /// For so long a node is waited for that has left the last question unanswered: as a rule enough for one that is back.
 const BRIEFLY: Duration = Duration::from_millis(20);
@@ -80,6 +83,8 @@ pub struct RemoteLeaseholder {
     announcing: Duty,
     /// Sessions were told of: the next announcement is due at once.
     has_told: Arc<Notify>,
+    /// Monotonic time until which the lease need not be [confirmed](RemoteLeaseholder::confirm).
+    believed_until: AtomicU64,
     sessions: Mutex<OpenSessions>,
     gc_threshold: AtomicU64,
     follower_reads: AtomicU64,
@@ -193,6 +198,7 @@ impl RemoteLeaseholder {
             announced: Mutex::new((0, u64::from(store.is_alone()))),
             announcing: Duty::default(),
             has_told: Arc::default(),
+            believed_until: AtomicU64::new(0),
             sessions: Mutex::default(),
             gc_threshold: AtomicU64::new(0),
             follower_reads: AtomicU64::new(0),
@@ -436,6 +442,17 @@ impl RemoteLeaseholder {
     fn is_heard(&self) -> bool {
         let nanos = self.store.env().clock.monotonic_nanos();
         self.sessions.lock().is_heard(nanos)
+    }
+
+    /// Has the leaseholder show that it has the lease, unless it has lately: then this gateway knows of a new one, and whether it was
+    /// given up. Not any answer shows that: one that is cut off from its quorum takes announcements and steps, but draws no snapshot.
+    pub async fn confirm(&self, cancel: &CancelToken) -> Result<(), TxnError> {
+        let nanos = self.store.env().clock.monotonic_nanos();
+        if nanos >= self.believed_until.load(Ordering::SeqCst) {
+            self.look(None, Body::Draw(Draw {}), None, cancel).await?;
+            self.believed_until.fetch_max(nanos + BELIEVED_FOR.as_nanos() as u64, Ordering::SeqCst);
+        }
+        Ok(())
     }
 
     /// Looks that this node's own replica has answered.
@@ -787,14 +804,12 @@ impl RemoteSession {
         self.is_lost
     }
 
-    /// Whether there is a lease under which it has taken no step, and which may not have it; or its gateway was given up since. Also where
-    /// either may be so without this node's having heard of it.
+    /// Whether there is a lease under which it has taken no step, and which may not have it; or its gateway was given up since.
     pub fn is_behind(&self) -> bool {
         let link = &self.link;
         let newest = link.newest_lease();
         let is_given_up = self.gateway != link.gateway();
-        let is_cut_off = !link.is_heard() || (link.hints == Hints::OfStore && link.undoubted().is_none());
-        self.is_open() && (is_given_up || is_cut_off || link.sessions.lock().lease(self.txn.number) < newest)
+        self.is_open() && (is_given_up || link.sessions.lock().lease(self.txn.number) < newest)
     }
 
     /// Whether no step can follow.

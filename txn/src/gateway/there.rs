@@ -522,14 +522,16 @@ impl There {
         self.step_as_planned(asking, locks, nothing(), planned).await.map(|_| ())
     }
 
-    /// Takes a step that does nothing, where the session may be gone ([`RemoteSession::is_behind`]). `has_moved`: the lease is known to have.
+    /// Takes a step that does nothing, where the session may be gone ([`RemoteSession::is_behind`]).
     pub(crate) async fn keep_session(
         &mut self,
         asking: &Asking<'_>,
         locks: &mut HeldLocks,
-        has_moved: bool,
     ) -> Result<(), TxnError> {
-        if self.session.is_behind() || (has_moved && self.session.is_open()) {
+        if self.session.is_open() {
+            self.session.link.confirm(&asking.options.cancel).await?;
+        }
+        if self.session.is_behind() {
             self.step(asking, locks, nothing()).await?;
         }
         Ok(())
