@@ -77,3 +77,17 @@ RESET ROLE;
 DROP TABLE accounts;
 DROP OWNED BY ranges_reader;
 DROP ROLE ranges_reader;
+-- A partitioned table has no keys of its own.
+CREATE TABLE ledger (id int PRIMARY KEY) PARTITION BY RANGE (id);
+CREATE TABLE ledger_rest PARTITION OF ledger DEFAULT;
+--! cairn: PostgreSQL has no ranges
+ALTER TABLE ledger SPLIT AT VALUES (1);
+--! cairn: PostgreSQL has no ranges
+ALTER TABLE ledger MERGE AT VALUES (1);
+--! cairn: PostgreSQL has no ranges
+SHOW RANGES FROM TABLE ledger;
+--! cairn: PostgreSQL has no ranges
+ALTER INDEX ledger_pkey SPLIT AT VALUES (1);
+--! cairn: PostgreSQL has no ranges
+ALTER TABLE ledger_rest SPLIT AT VALUES (1);
+DROP TABLE ledger;
