@@ -95,11 +95,19 @@ impl Session {
         } else {
             catalog.get(oid).filter(|table| !table.indexes.is_empty()).map(|table| (table.clone(), 0))
         };
-        found.ok_or_else(|| {
+        let (table, position) = found.ok_or_else(|| {
             let what = if of.index { "an index" } else { "a table" };
             let message = format!("\"{}\" is not {what}", of.name.name);
             SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
-        })
+        })?;
+        // No key ever lies in its own indexes.
+        if table.is_partitioned() {
+            let what = if of.index { "index" } else { "table" };
+            let message = format!("\"{}\" is a partitioned {what}", of.name.name);
+            let hint = "Ranges are those of its partitions: name one of these.";
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint));
+        }
+        Ok((table, position))
     }
 
     pub(super) async fn split_at(&mut self, split: &SplitAt) -> Result<String> {
