@@ -422,6 +422,18 @@ mod tests {
         }
         assert_eq!(text, r#"7,"","a,b","say ""x""","c:\\d","(e)""#);
         assert_eq!(split_columns(&text), written.map(|column| Some(column.to_owned())));
-        assert_eq!(split_columns(",x"), [None, Some("x".to_owned())]);
+    }
+
+    #[test]
+    fn null_in_a_key_looks_neither_like_no_key_nor_like_a_text() {
+        for (value, written, read) in
+            [(Datum::Null, "NULL", None), (Datum::text("NULL"), "\"NULL\"", Some("NULL"))]
+        {
+            let mut text = String::new();
+            put_column(&value, Type::new(TypeKind::Text), &TextContext::default(), &mut text);
+            assert_eq!(text, written);
+            let columns = split_columns(&format!("{text},{text}"));
+            assert_eq!(columns, [read.map(str::to_owned), read.map(str::to_owned)]);
+        }
     }
 }
