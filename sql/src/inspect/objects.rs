@@ -344,16 +344,20 @@ fn span(prefix: &[u8]) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(prefix), prefix_end(prefix).into())
 }
 
-/// Appends a column of a key as PostgreSQL writes one of a row: quoted where that is needed, nothing for NULL.
+/// NULL in a key, as in an array: nothing, as in a row, would look like a range without a bound.
+const NULL: &str = "NULL";
+
+/// Appends a column of a key as PostgreSQL writes one of a row, but for [`NULL`]: quoted where that is needed.
 fn put_column(value: &Datum, ty: Type, context: &TextContext, out: &mut String) {
     if value.is_null() {
+        out.push_str(NULL);
         return;
     }
     let mut text = Vec::new();
     write_text(value, ty, context, &mut text);
     let text = String::from_utf8(text).expect("text forms are UTF-8");
     let is_special = |c: char| matches!(c, '"' | '\\' | ',' | '(' | ')') || c.is_ascii_whitespace();
-    if !text.is_empty() && !text.contains(is_special) {
+    if !text.is_empty() && text != NULL && !text.contains(is_special) {
         out.push_str(&text);
         return;
     }
@@ -381,13 +385,13 @@ fn split_columns(text: &str) -> Vec<Option<String>> {
             '"' => is_open = false,
             ',' if !is_open => {
                 let text = std::mem::take(&mut column);
-                columns.push((is_quoted || !text.is_empty()).then_some(text));
+                columns.push((is_quoted || text != NULL).then_some(text));
                 is_quoted = false;
             }
             other => column.push(other),
         }
     }
-    columns.push((is_quoted || !column.is_empty()).then_some(column));
+    columns.push((is_quoted || column != NULL).then_some(column));
     columns
 }
 
