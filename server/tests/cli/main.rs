@@ -252,6 +252,23 @@ fn flip(path: &Path, at: usize) {
     fs::write(path, bytes).unwrap();
 }
 
+/// As behind `| head`.
+#[test]
+fn a_dump_that_nobody_reads_ends_without_a_word() {
+    let root = tempfile::tempdir().unwrap();
+    let path = root.path().join("s");
+    // More than is buffered.
+    let keys: Vec<String> = (0..100).map(|number| format!("apple {number}")).collect();
+    store::write(&path, &keys.iter().map(String::as_str).collect::<Vec<_>>(), false);
+    for command in ["log", "keys"] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut dump = cairn::cairn(&["debug", command, path.to_str().unwrap()]);
+        let ended = cairn::wait(dump.stdout(writer).stderr(Stdio::piped()).spawn().unwrap());
+        assert_eq!(String::from_utf8(ended.stderr).unwrap(), "");
+    }
+}
+
 #[test]
 fn debug_shows_a_store_and_changes_nothing() {
     for clean in [true, false] {
