@@ -607,6 +607,11 @@ async fn open_stopped(store: PathBuf, sql_addr: &str, insecure: bool) -> Result<
 }
 
 fn run_debug(command: DebugCommand) -> Result<()> {
+    // A dump ends with its reader, as `cat` does before `head`: it has nothing to finish or to put away.
+    if matches!(command, DebugCommand::Log { .. } | DebugCommand::Keys { .. }) {
+        // SAFETY: it puts back what the system does by itself, and touches no memory.
+        unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+    }
     let mut out = io::BufWriter::new(io::stdout().lock());
     let result = match &command {
         DebugCommand::Log { store } => debug::log(store, &mut out),
