@@ -163,6 +163,8 @@ async fn a_node_is_drained_and_goes_on_without_clients() {
     // Twice.
     let (success, said, error) = run(&["node", "drain", "--host", &host, number]);
     assert!(success && said.contains("is drained"), "{said}{error}");
+    let (success, said, error) = run(&["node", "recommission", "--host", &host, number]);
+    assert!(success && said.contains("drained until it is started again"), "{said}{error}");
     cluster.nodes[leader].stop();
     cluster.nodes[leader].relaunch(&[]);
     cluster.nodes[leader].serves();
