@@ -91,9 +91,14 @@ pub async fn run(command: NodeCommand, links: &Links) -> Result<()> {
         NodeCommand::Drain { node, host } => drain(links, &host.host, node).await,
         NodeCommand::Decommission { nodes, host } => decommission(links, &host.host, &nodes).await,
         NodeCommand::Recommission { nodes, host: Host { host, .. } } => {
+            let statuses = all(links, &host).await?;
             let undone = admin::decommission(links, &host, &nodes, true).await;
             undone.map_err(|status| refusal(&host, &status))?;
-            nodes.iter().for_each(|node| say(&format!("node {node} stays in the cluster\n")));
+            for node in nodes {
+                let is_drained = statuses.iter().any(|status| status.peer.node == node && status.is_draining);
+                let but = if is_drained { ", but is drained until it is started again" } else { "" };
+                say(&format!("node {node} stays in the cluster{but}\n"));
+            }
             Ok(())
         }
     }
