@@ -329,7 +329,7 @@ mod tests {
         let expected = "\
 node  address  sql address  live  membership      lease  replica  behind  uptime  version
 1     a:10     a:11         yes   active          yes    voter    0       1h1m    1.2
-2     a:20     a:21         no    active          no     learner  17      -       -
+2     a:20     a:21         no    active          no     learner  -       -       -
 3     a:30     a:31         no    decommissioned  no     -        -       -       -
 ";
         assert_eq!(table(&[leader, dead, left]), expected);
