@@ -235,7 +235,8 @@ pub fn table(nodes: &[NodeStatus]) -> String {
             membership(node, nodes).to_owned(),
             if are_many { node.captains.len().to_string() } else { yes(node.has_lease) },
             role,
-            behind,
+            // Of a dead one, 0 would look like health, and `snapshot` like one under way.
+            if node.is_live { behind } else { "-".to_owned() },
             if node.is_live { uptime(node.uptime_seconds) } else { "-".to_owned() },
             if node.is_live { node.version.clone() } else { "-".to_owned() },
             node.peer.locality.clone(),
