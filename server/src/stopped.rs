@@ -244,9 +244,10 @@ fn notice(replica: &ReplicaInfo, ranges: usize, is_whole: bool) -> SqlError {
         }
     };
     if ranges > 1 {
-        // Their logs are in no order to one another.
+        // Their logs are in no order to one another. That of an idle one does not say that nothing has been missed.
         return what(format!(
-            "It has {ranges} ranges. {until} Of such a transaction some ranges may have their part."
+            "It has {ranges} ranges. {until} Of such a transaction some ranges may have their part. That goes by the \
+             range of which least is known, often an idle one: cairn_internal.ranges has complete_until for each."
         ));
     }
     let unknown = match replica.log.last.saturating_sub(index) {
