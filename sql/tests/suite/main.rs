@@ -21,6 +21,7 @@ mod plan;
 mod ranges;
 mod references;
 mod reruns;
+mod schema_changes;
 mod sequences;
 mod serializability;
 mod sink;
