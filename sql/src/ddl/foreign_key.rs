@@ -70,6 +70,12 @@ impl Ddl<'_> {
         needs.check(&self.catalog(), self.acting.current.id)?;
         let parent = if parent.id == table.id { Some(table.clone()) } else { self.lock(parent.id).await? };
         let parent = parent.ok_or_else(missing)?;
+        if parent.is_partitioned() {
+            // Who changes a partition by its own name has a lock of the whole that does not keep this out.
+            for partition in self.catalog().descendants(parent.id) {
+                self.lock(partition).await?;
+            }
+        }
         needs.check(&self.catalog(), self.acting.current.id)?;
         let key = self.describe_key(table, columns, &parent, new).await?;
         let mut changed = (**table).clone();
