@@ -2,7 +2,7 @@
 
 use cairn_sql::SqlState;
 
-use crate::nodes::{Client, with_node};
+use crate::nodes::{Client, with_node, with_nodes};
 
 #[test]
 fn a_new_foreign_key_waits_for_who_deletes_from_a_partition_that_it_refers_to() {
@@ -18,5 +18,36 @@ fn a_new_foreign_key_waits_for_who_deletes_from_a_partition_that_it_refers_to() 
             deleter.sql("SELECT pg_sleep(0.3); COMMIT")
         );
         assert_eq!(added.unwrap_err().state(), SqlState::FOREIGN_KEY_VIOLATION);
+    });
+}
+
+#[test]
+fn constants_are_read_as_what_another_node_has_just_made_of_their_columns() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+        changer.sql("CREATE TYPE e AS ENUM ('a', 'b')").await;
+        changer.sql("CREATE TABLE t (k int PRIMARY KEY, v int, w e)").await;
+        user.sql("INSERT INTO t VALUES (1, '1', 'a')").await;
+        changer.sql("ALTER TABLE t ALTER v TYPE text").await;
+        user.sql("INSERT INTO t VALUES (2, '007', 'a')").await;
+        assert_eq!(user.sql("SELECT v FROM t WHERE k = 2").await, ["007"]);
+
+        changer.sql("ALTER TYPE e RENAME VALUE 'a' TO 'old'; ALTER TYPE e RENAME VALUE 'b' TO 'a'").await;
+        user.sql("INSERT INTO t VALUES (3, '3', 'a')").await;
+        assert_eq!(user.sql("SELECT w FROM t ORDER BY k").await, ["old", "old", "a"]);
+    });
+}
+
+#[test]
+fn constants_are_read_as_what_their_columns_have_become_while_they_waited() {
+    with_node(1, |_, node| async move {
+        let (mut user, mut changer) = (Client::new(&node, 1), Client::new(&node, 2));
+        changer.sql("CREATE TABLE t (k int PRIMARY KEY, v date)").await;
+        changer.sql("BEGIN; ALTER TABLE t ALTER v TYPE timestamp").await;
+        futures_util::join!(
+            user.sql("INSERT INTO t VALUES (1, '2020-01-01 12:30')"),
+            changer.sql("SELECT pg_sleep(0.3); COMMIT")
+        );
+        assert_eq!(user.sql("SELECT v FROM t").await, ["2020-01-01 12:30:00"]);
     });
 }
