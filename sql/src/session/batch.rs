@@ -82,6 +82,7 @@ impl Session {
         let prepared = Prepared {
             statement: Some(statement),
             text,
+            written: None,
             given: Vec::new(),
             types: Vec::new(),
             columns: None,

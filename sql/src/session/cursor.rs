@@ -238,6 +238,7 @@ impl Session {
         let prepared = Prepared {
             statement: Some(Arc::new(Statement::Query(declare.query.clone()))),
             text: work.text.clone(),
+            written: None,
             given: plan.parameter_types.iter().copied().map(Some).collect(),
             types: plan.parameter_types.clone(),
             columns: Some(plan.columns.clone()),

@@ -27,6 +27,8 @@ pub struct Prepared {
     pub statement: Option<Arc<Statement>>,
     /// Its text.
     pub text: Arc<str>,
+    /// Where that is a fingerprint: the query with its constants.
+    pub written: Option<Arc<str>>,
     /// Parameter types given.
     pub given: Vec<Option<Type>>,
     /// Parameter types determined.
@@ -191,6 +193,7 @@ impl Session {
         let mut prepared = Prepared {
             statement: statement.map(Arc::new),
             text,
+            written: None,
             given,
             types: Vec::new(),
             columns: None,

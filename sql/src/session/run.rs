@@ -152,10 +152,12 @@ impl Session {
                 _ => value,
             });
         }
-        self.note_query(sql.into());
+        let written: Arc<str> = sql.into();
+        self.note_query(written.clone());
         let prepared = Prepared {
             statement: statement.map(Arc::new),
             text: fingerprint,
+            written: Some(written),
             given,
             types: plan.parameter_types.clone(),
             columns: None,
@@ -359,20 +361,7 @@ impl Session {
                 {
                     break;
                 }
-                let statement = prepared.statement.as_ref();
-                let parsed;
-                let statement = match statement {
-                    Some(statement) => &**statement,
-                    None => {
-                        parsed = parse::parse_one(&prepared.text)?;
-                        &parsed.as_ref().expect("it was planned before").statement
-                    }
-                };
-                *compiled = Box::pin(self.compile_statement(statement, &prepared.given, None)).await?;
-                if !prepared.takes_same(compiled) {
-                    *compiled = Box::pin(self.compile_as_told(statement, &prepared.types)).await?;
-                }
-                prepared.check_columns(compiled)?;
+                *compiled = Box::pin(self.compile_anew(prepared)).await?;
                 plans += 1;
             }
         }
@@ -406,6 +395,22 @@ impl Session {
             self.check_unlocked()?;
         }
         outcome
+    }
+
+    /// Plans a statement whose plan has turned out to be from before a schema change.
+    async fn compile_anew(&mut self, prepared: &Prepared) -> Result<Arc<Compiled>> {
+        if let Some(sql) = &prepared.written {
+            // Its constants were read by the types and labels of before, too: this plan has no use for those values.
+            let parsed = parse::parse_one_in(&self.database.name, sql)?.expect("it was planned before");
+            return self.compile_statement(&parsed.statement, &[], None).await;
+        }
+        let statement = prepared.statement.as_deref().expect("it was planned before");
+        let mut compiled = self.compile_statement(statement, &prepared.given, None).await?;
+        if !prepared.takes_same(&compiled) {
+            compiled = self.compile_as_told(statement, &prepared.types).await?;
+        }
+        prepared.check_columns(&compiled)?;
+        Ok(compiled)
     }
 
     async fn execute_query(
