@@ -51,3 +51,32 @@ fn constants_are_read_as_what_their_columns_have_become_while_they_waited() {
         assert_eq!(user.sql("SELECT v FROM t").await, ["2020-01-01 12:30:00"]);
     });
 }
+
+#[test]
+fn a_query_that_was_planned_to_read_nothing_hears_of_what_another_node_has_changed() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+        changer.sql("CREATE TABLE p (k int) PARTITION BY RANGE (k)").await;
+        assert_eq!(user.sql("SELECT count(*) FROM p").await, ["0"]);
+        changer.sql("CREATE TABLE part PARTITION OF p DEFAULT; INSERT INTO p VALUES (1)").await;
+        assert_eq!(user.sql("SELECT count(*) FROM p").await, ["1"]);
+    });
+}
+
+#[test]
+fn a_query_whose_first_rows_are_of_no_table_sees_all_of_a_truncation_or_none() {
+    with_node(1, |_, node| async move {
+        let (mut slow, mut changer) = (Client::new(&node, 1), Client::new(&node, 2));
+        changer.sql("CREATE TABLE t (k int); CREATE TABLE u (k int)").await;
+        changer.sql("INSERT INTO t VALUES (1); INSERT INTO u VALUES (2)").await;
+        slow.sql("SET default_transaction_isolation = 'read committed'").await;
+        let query = "SELECT 0 UNION ALL SELECT 0 FROM pg_sleep(1) UNION ALL SELECT k FROM t \
+            UNION ALL SELECT k FROM u";
+        let changes = async {
+            changer.sql("SELECT pg_sleep(0.3)").await;
+            changer.sql("TRUNCATE t; INSERT INTO t VALUES (3); DELETE FROM u").await;
+        };
+        let (seen, ()) = futures_util::join!(slow.sql(query), changes);
+        assert!(seen == ["0", "0", "1", "2"] || seen == ["0", "0", "3"], "{seen:?}");
+    });
+}
