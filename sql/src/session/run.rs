@@ -489,6 +489,13 @@ impl Session {
         let Running { compiled, operator, eval, memory, .. } = running;
         let executable = compiled.query.as_ref().expect("a query");
         let batch = self.next_batch(executable, &mut **operator, eval, memory).await;
+        // Without locks a plan is found right by its snapshot alone, which none of its reads may have drawn so far.
+        if let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.is_unchecked())
+            && batch.is_ok()
+            && !executable.tables.is_empty()
+        {
+            Box::pin(txn.txn.read_ts()).await?;
+        }
         // What it has failed for may be true of its plan alone.
         if batch.is_ok() || !self.cancel.is_canceled() {
             self.check_unlocked()?;

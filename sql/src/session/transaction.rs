@@ -735,6 +735,11 @@ impl Transaction {
         }
     }
 
+    /// Whether its statement reads without locks, and has no snapshot yet.
+    pub(super) fn is_unchecked(&self) -> bool {
+        self.unlocked.is_some() && self.txn.drawn().is_none()
+    }
+
     /// Whether a relation is locked as strongly as `strength` wants.
     fn has_locked(&self, relation: Oid, strength: LockStrength) -> bool {
         self.locked.iter().any(|(id, held)| *id == relation && Strengths::of(*held).cover(strength))
