@@ -2,9 +2,14 @@
 
 mod support;
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Wake, Waker};
+
 use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Boundary, Faults, ProposeError};
+use cairn_raft::{Boundary, Faults, ProposeError, Ranges, Store};
 
 use support::misfortune::misfortune;
 use support::world::World;
@@ -1195,6 +1200,77 @@ fn a_boundary_that_was_asked_for_stays() {
         store.merge_unasked(&f, lease).await.expect("nobody wants it any more");
         assert_equal(&world).await;
         assert!(!store.is_split());
+    });
+}
+
+/// Looks at a store's ranges in the very moment in which a task is woken.
+struct Looks {
+    store: Arc<Store>,
+    seen: Arc<OnceLock<Arc<Ranges>>>,
+    task: Waker,
+}
+
+impl Wake for Looks {
+    fn wake(self: Arc<Self>) {
+        self.seen.get_or_init(|| self.store.ranges());
+        self.task.wake_by_ref();
+    }
+}
+
+/// What a future gives, and the ranges as they were when it was first woken: on a thread of its own it could have seen them so.
+async fn when_woken<T>(store: &Arc<Store>, future: impl Future<Output = T>) -> (T, Arc<Ranges>) {
+    let seen: Arc<OnceLock<Arc<Ranges>>> = Arc::default();
+    let mut future = pin!(future);
+    let output = poll_fn(|context| {
+        let looks =
+            Looks { store: Arc::clone(store), seen: Arc::clone(&seen), task: context.waker().clone() };
+        let waker = Waker::from(Arc::new(looks));
+        future.as_mut().poll(&mut Context::from_waker(&waker))
+    })
+    .await;
+    let ranges = Arc::clone(seen.get().expect("it has waited"));
+    (output, ranges)
+}
+
+#[test]
+fn who_changes_a_descriptor_is_answered_when_that_is_to_be_seen() {
+    let world = World::new(1, Faults::default());
+    world.run(async {
+        let leader = world.up().await;
+        let (store, at) = (world.store(leader).expect("it runs"), bytes::Bytes::from_static(b"k"));
+        world.sleep(500).await;
+        let (done, seen) = when_woken(&store, store.split_for(&at, Boundary::Size)).await;
+        done.expect("it leads");
+        assert_eq!(seen.iter().count(), 2, "split");
+
+        world.sleep(500).await;
+        let (done, seen) = when_woken(&store, store.mark(&at, Boundary::Asked)).await;
+        assert!(done.expect("it leads"));
+        assert_eq!(seen.find(b"k").expect("it is here").boundary(), Boundary::Asked);
+
+        world.sleep(500).await;
+        let (done, seen) = when_woken(&store, support::merge(&store, &at)).await;
+        done.expect("it leads");
+        assert_eq!(seen.iter().count(), 1, "merged");
+
+        world.sleep(500).await;
+        let lease = store.lease(FIRST_RANGE).expect("it leads");
+        let (done, seen) = when_woken(&store, store.split_apart(&at, Boundary::Asked, lease)).await;
+        done.expect("it leads");
+        assert_eq!(seen.captains().len(), 2, "split apart");
+
+        world.sleep(500).await;
+        let (captain, lease) = lease_for(&store, "k").expect("it leads both");
+        let (done, seen) = when_woken(&store, store.regroup(vec![captain], lease, FIRST_RANGE)).await;
+        done.expect("it leads both");
+        assert_eq!(seen.captains().len(), 1, "joined");
+
+        world.sleep(500).await;
+        let before = store.descriptor(captain).expect("it is here").members();
+        let voters = [world.ids[leader], world.ids[(leader + 1) % 3]];
+        let (done, seen) = when_woken(&store, store.change_voters(captain, &voters)).await;
+        done.expect("it leads");
+        assert!(seen.get(captain).expect("it is here").members() != before, "other voters");
     });
 }
 
