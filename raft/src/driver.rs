@@ -197,6 +197,8 @@ pub(crate) struct Core {
     record: RecordWriter,
     /// Internal work of the present batch.
     waiting: Vec<Reply>,
+    /// Answers to who has changed a descriptor in the present step. On another thread he looks at once for what he has done.
+    unpublished: Vec<(Reply, Applied)>,
     /// How long a sync took lately.
     pub(crate) sync_nanos: u64,
     /// Messages to other stores.
@@ -553,6 +555,7 @@ impl Core {
             replicas,
             record: RecordWriter::default(),
             waiting: Vec::new(),
+            unpublished: Vec::new(),
             sync_nanos: 0,
             outgoing: BTreeMap::new(),
             gathered: BTreeMap::new(),
@@ -927,7 +930,7 @@ impl Core {
                 self.post(inner, range, messages);
             }
         }
-        self.begin_ranges(inner, made)?;
+        self.end_step(inner, made)?;
         self.send(inner);
         inner.consider_flush();
         Ok(true)
@@ -958,6 +961,7 @@ impl Core {
             made.push((range, new));
         }
         if stats.members_changed {
+            self.unpublished.extend(replica.takes_unpublished());
             for (departed, store) in replica.settle_members(&inner.cluster.terms.read()) {
                 let told = RangeMessage::removed(range, departed);
                 self.outgoing.entry(store).or_default().push(told);
@@ -977,13 +981,17 @@ impl Core {
         }
     }
 
-    /// Ranges begin that were made by splits, each list by those of one range.
-    pub(crate) fn begin_ranges(&mut self, inner: &Inner, made: Vec<(RangeId, Vec<Made>)>) -> Result<()> {
+    /// Behind [`Core::has_applied`] of all ranges of a step: those begin that were made by splits, each list by those of one range. With
+    /// that all is published, and who has changed a descriptor is answered.
+    pub(crate) fn end_step(&mut self, inner: &Inner, made: Vec<(RangeId, Vec<Made>)>) -> Result<()> {
         for (of, made) in &made {
             made.iter().try_for_each(|made| self.begin_range(inner, *of, made))?;
             // Behind the new ones, so that nobody misses their keys.
             let left = self.replicas.get(of).map(|replica| Arc::clone(replica.descriptor()));
             inner.publish_descriptor(*of, left);
+        }
+        for (reply, applied) in self.unpublished.drain(..) {
+            reply.send(Ok(applied));
         }
         Ok(())
     }

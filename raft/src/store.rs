@@ -624,16 +624,9 @@ impl Store {
             match self.inner.submit(work).await {
                 // Now it is there, or another split was faster.
                 Ok(_) | Err(ProposeError::Outside(_)) => self.inner.env.runtime.yield_now().await,
-                // A proposer is answered just before the new bounds are published: an attempt too many finds the lease ended.
-                Err(_) if apart.is_some() && self.has_captain_at(at) => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
-    }
-
-    /// Whether a captain that is here begins with a key.
-    fn has_captain_at(&self, at: &Bytes) -> bool {
-        self.ranges().find(at).is_some_and(|range| range.start == *at && range.is_captain())
     }
 
     /// Has the range that begins with the key `at` become a part of the one before; where none begins there, it is so. Both must go by `lease`,

@@ -83,8 +83,8 @@ impl Replica {
         Ok(known)
     }
 
-    /// Applies committed entries in order, many to one engine batch, and answers their proposers. An
-    /// error stops the node: the state machine must not go on without an entry.
+    /// Applies committed entries in order, many to one engine batch, and answers their proposers, but for those who have changed the
+    /// descriptor ([`Replica::takes_unpublished`]). An error stops the node: the state machine must not go on without an entry.
     pub(crate) fn apply(
         &mut self,
         engine: &dyn Engine,
@@ -137,6 +137,10 @@ impl Replica {
                 bytes = 0;
                 for (pending, outcome) in answers.drain(..) {
                     let Pending { index, effects, reply, .. } = pending;
+                    if matches!(outcome, Outcome::Members | Outcome::Crew) {
+                        self.proposals.unpublished.push((reply, Applied { index }));
+                        continue;
+                    }
                     reply.send(match outcome {
                         // An entry without content in a proposal's place is a change that raft-rs has refused.
                         Outcome::Rejected | Outcome::Nothing => Err(ProposeError::Unavailable(format!(

@@ -364,7 +364,7 @@ impl Core {
                 }
                 let mut made = Vec::new();
                 self.has_applied(inner, left, stats, &mut made);
-                self.begin_ranges(inner, made)?;
+                self.end_step(inner, made)?;
                 Ok(true)
             }
         }

@@ -39,6 +39,8 @@ pub(super) struct Proposals {
     pub(super) last_lease_index: u64,
     /// Where the last split, merge or mark was proposed.
     pub(super) bounds_at: u64,
+    /// Answers to those that have changed the descriptor, which is not published yet.
+    pub(super) unpublished: Vec<(Reply, Applied)>,
 }
 
 impl Proposals {
@@ -198,6 +200,11 @@ impl Replica {
             pending.reply.send(Err(superseded(self.range)));
         }
         None
+    }
+
+    /// The answers that wait until its descriptor is published; asked once.
+    pub(crate) fn takes_unpublished(&mut self) -> Vec<(Reply, Applied)> {
+        std::mem::take(&mut self.proposals.unpublished)
     }
 
     /// The store has failed: nothing more is applied here.

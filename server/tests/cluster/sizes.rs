@@ -80,7 +80,7 @@ async fn a_table_grows_splits_is_emptied_and_merges_while_others_write() {
     }
 }
 
-/// With threads, unlike in the simulator, a proposer can hear that its entry is applied before the new bounds are to be seen.
+/// With threads, unlike in the simulator, a proposer goes on while the driver does: the new bounds must be there by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn ranges_follow_their_captain_when_a_large_crew_becomes_two() {
     let root = tempfile::tempdir().unwrap();
