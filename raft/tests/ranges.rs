@@ -1274,6 +1274,20 @@ fn who_changes_a_descriptor_is_answered_when_that_is_to_be_seen() {
     });
 }
 
+#[test]
+fn nobody_sees_one_half_of_a_split() {
+    let world = World::new(1, Faults::default());
+    world.run(async {
+        let leader = world.up().await;
+        let store = world.store(leader).expect("it runs");
+        world.sleep(500).await;
+        let mut changes = store.lease_changes();
+        let ((_, seen), is_split) =
+            tokio::join!(when_woken(&store, changes.changed()), world.split(leader, &["k"]));
+        assert!(is_split && seen.are_whole(), "{seen:?}");
+    });
+}
+
 /// Each of them is made by an entry of the one before.
 #[test]
 fn all_stores_keep_up_with_splits_that_follow_one_another() {
