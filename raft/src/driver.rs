@@ -956,22 +956,22 @@ impl Core {
             self.to_merge.insert(range);
         }
         let new = replica.takes_made();
-        let has_split = !new.is_empty();
-        if has_split {
-            made.push((range, new));
-        }
         if stats.members_changed {
             self.unpublished.extend(replica.takes_unpublished());
             for (departed, store) in replica.settle_members(&inner.cluster.terms.read()) {
                 let told = RangeMessage::removed(range, departed);
                 self.outgoing.entry(store).or_default().push(told);
             }
-            if !has_split {
-                inner.publish_descriptor(range, Some(Arc::clone(replica.descriptor())));
-            }
+            // At once: nobody is to see keys in two ranges, or in none.
+            let parts = new.iter().map(|part| Arc::new(part.descriptor.clone()));
+            let parts = parts.chain([Arc::clone(replica.descriptor())]);
+            inner.publish_descriptors(parts.map(|part| (part.range, Some(part))));
             if !replica.is_member() {
                 self.removals.push(range);
             }
+        }
+        if !new.is_empty() {
+            made.push((range, new));
         }
         if stats.lease_changed || stats.members_changed {
             if let Some((_, fortification)) = replica.leadership() {
@@ -986,9 +986,6 @@ impl Core {
     pub(crate) fn end_step(&mut self, inner: &Inner, made: Vec<(RangeId, Vec<Made>)>) -> Result<()> {
         for (of, made) in &made {
             made.iter().try_for_each(|made| self.begin_range(inner, *of, made))?;
-            // Behind the new ones, so that nobody misses their keys.
-            let left = self.replicas.get(of).map(|replica| Arc::clone(replica.descriptor()));
-            inner.publish_descriptor(*of, left);
         }
         for (reply, applied) in self.unpublished.drain(..) {
             reply.send(Ok(applied));

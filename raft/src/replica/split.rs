@@ -315,7 +315,6 @@ impl Core {
             }
             replica.settle_leadership(&terms);
         }
-        inner.publish_descriptor(range, Some(Arc::clone(replica.descriptor())));
         if let Some(complete) = inner.pasts.get(of) {
             // All that this was said of stands in the log before the split.
             inner.pasts.close(range, complete.upto);
