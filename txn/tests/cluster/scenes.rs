@@ -1255,3 +1255,22 @@ fn a_canceled_commit_into_a_watched_span_is_told_to_who_gets_its_locks() {
     }
     assert!(waited > 0, "some took effect");
 }
+
+/// The log refuses what has waited behind a sync for longer than support lasts, before anybody has heard of another lease.
+#[test]
+fn a_commit_that_is_refused_behind_a_long_sync_can_be_tried_again() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let (db, disk) = (cluster.db(leader).expect("it runs"), &cluster.machines[leader].env.disk);
+        put(&db, "a", "1").await.expect("free");
+        disk.set_sync_nanos(2_000_000_000, 2_000_000_000);
+        let (first, second) = (Arc::clone(&db), Arc::clone(&db));
+        cluster.spawn(leader, async move { drop(put(&first, "a", "2").await) });
+        cluster.sleep_ms(5).await;
+        disk.set_sync_nanos(20_000, 400_000);
+        let outcome = cluster.on(leader, async move { put(&second, "b", "1").await }).await.expect("it runs");
+        assert!(matches!(outcome, Err(TxnError::Retry { .. })), "{outcome:?}");
+        assert_eq!(get(&cluster.db((leader + 1) % NODES).expect("it runs"), "b").await.expect("readable"), None);
+    });
+}
