@@ -10,7 +10,7 @@ use cairn_kv::seam::BoxFuture;
 use cairn_raft::{Certainty, Lease, ProposeError, Store};
 
 use super::Leaseholder;
-use super::commit::TxnIdentity;
+use super::commit::{TxnIdentity, changed_leaseholder};
 use super::latch::{LatchGuard, LatchSet};
 use super::ranges::{Replicated, replicate};
 use crate::{CancelToken, TxnError};
@@ -137,7 +137,12 @@ impl Leaseholder {
                 if let Some(mut latch) = latch {
                     latch.did_not_write();
                 }
-                Err(self.lease().err().unwrap_or(TxnError::Unavailable(reason)))
+                if self.store.is_alone() || self.store.is_closed() {
+                    return Err(self.lease().err().unwrap_or(TxnError::Unavailable(reason)));
+                }
+                // The log knows before anybody else that the lease is going.
+                tracing::debug!(reason, "a command is refused");
+                Err(changed_leaseholder())
             }
             Err(error @ ProposeError::TooLarge { .. }) => {
                 if let Some(mut latch) = latch {
