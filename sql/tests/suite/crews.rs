@@ -752,3 +752,21 @@ fn finds_a_schema_change_that_other_crews_are_not_told_of() {
     println!("{found:?}");
     assert!(found.is_some());
 }
+
+/// The catalog is read in a transaction, which may meet a tenure that is over.
+#[test]
+fn a_login_outlasts_the_lease_of_its_node() {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let node = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+        cluster.isolate(first);
+        cluster.sleep_ms(1_000).await;
+        let heals = async {
+            cluster.sleep_ms(1_000).await;
+            cluster.network.heal();
+        };
+        let (credentials, ()) = futures_util::join!(node.credentials("postgres"), heals);
+        credentials.expect("the next leaseholder is asked");
+    });
+}
