@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
@@ -34,6 +35,10 @@ use crate::notify::listeners::{Listeners, follow_for_ever};
 use crate::storage::key::{index_end, index_prefix};
 use crate::storage::{OBJECT_LOCK, ids};
 use crate::{Result, SqlError, SqlState};
+
+/// So often the catalog is read again where the leaseholder changes meanwhile, and so much later.
+const READINGS: u32 = 5;
+const BETWEEN_READINGS: Duration = Duration::from_millis(10);
 
 /// Version of the catalog's layout as a whole.
 const CATALOG_FORMAT: u64 = 2;
@@ -368,7 +373,15 @@ impl SqlNode {
     /// Takes up the schema changes of other nodes that have committed up to now.
     pub async fn catch_up(&self, cancel: &CancelToken) -> Result<()> {
         self.await_publication(cancel).await?;
-        unless_canceled(cancel, self.take_up()).await?
+        let mut tries = 0;
+        loop {
+            match unless_canceled(cancel, self.take_up()).await? {
+                // This node's lease has gone under the reading. Nothing rests on that yet, and who logs in could not try again.
+                Err(error) if error.fields().retryable && tries < READINGS => tries += 1,
+                outcome => return outcome,
+            }
+            self.db.store().env().runtime.sleep(BETWEEN_READINGS).await;
+        }
     }
 
     async fn take_up(&self) -> Result<()> {

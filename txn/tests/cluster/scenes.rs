@@ -1271,6 +1271,9 @@ fn a_commit_that_is_refused_behind_a_long_sync_can_be_tried_again() {
         disk.set_sync_nanos(20_000, 400_000);
         let outcome = cluster.on(leader, async move { put(&second, "b", "1").await }).await.expect("it runs");
         assert!(matches!(outcome, Err(TxnError::Retry { .. })), "{outcome:?}");
-        assert_eq!(get(&cluster.db((leader + 1) % NODES).expect("it runs"), "b").await.expect("readable"), None);
+        assert_eq!(
+            get(&cluster.db((leader + 1) % NODES).expect("it runs"), "b").await.expect("readable"),
+            None
+        );
     });
 }
