@@ -1,8 +1,10 @@
 //! Statements and transactions that a schema change overtakes, or that were planned before it.
 
-use cairn_sql::SqlState;
+use cairn_sql::session::Format;
+use cairn_sql::{Result, SqlState};
 
 use crate::nodes::{Client, with_node, with_nodes};
+use crate::sink::Texts;
 
 #[test]
 fn a_new_foreign_key_waits_for_who_deletes_from_a_partition_that_it_refers_to() {
@@ -78,5 +80,107 @@ fn a_query_whose_first_rows_are_of_no_table_sees_all_of_a_truncation_or_none() {
         };
         let (seen, ()) = futures_util::join!(slow.sql(query), changes);
         assert!(seen == ["0", "0", "1", "2"] || seen == ["0", "0", "3"], "{seen:?}");
+    });
+}
+
+const INSERT: &str = "INSERT INTO t VALUES ($1)";
+const NOON: &str = "2020-01-01 12:30:00";
+
+/// Bind of one value, Execute and Sync.
+async fn execute(client: &mut Client, name: &str, format: Format, value: &[u8]) -> Result<()> {
+    let mut answers = Texts::default();
+    let mut outcome = client.0.bind("", name, &[format], &[Some(value.to_vec().into())], &[]).await;
+    if outcome.is_ok() {
+        outcome = client.0.execute("", 0, &mut answers).await.map(|_| ());
+    }
+    client.0.sync(outcome.is_err(), &mut answers).await?;
+    outcome
+}
+
+/// Parse, Describe and Sync.
+async fn describe(client: &mut Client, name: &str, sql: &str) {
+    let mut answers = Texts::default();
+    client.0.parse(name, sql, &[]).await.expect(sql);
+    client.0.describe_statement(name, &mut answers).await.expect(sql);
+    client.0.sync(false, &mut answers).await.expect(sql);
+}
+
+#[test]
+fn parameters_are_read_as_what_another_node_has_just_made_of_their_columns() {
+    for (name, hears_before_bind) in [("", false), ("", true), ("named", false), ("named", true)] {
+        with_nodes(1, move |_, [near, far]| async move {
+            let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+            changer.sql("CREATE TABLE t (v date)").await;
+            user.sql("SELECT v FROM t").await;
+            changer.sql("ALTER TABLE t ALTER v TYPE timestamp").await;
+            user.0.parse(name, INSERT, &[]).await.expect("parsed");
+            if hears_before_bind {
+                Client::new(&far, 2).sql("SELECT v FROM t").await;
+            }
+            for _ in 0..2 {
+                execute(&mut user, name, Format::Text, NOON.as_bytes()).await.expect("inserted");
+            }
+            assert_eq!(user.sql("SELECT v FROM t").await, [NOON, NOON]);
+        });
+    }
+}
+
+#[test]
+fn parameters_are_read_as_what_their_columns_have_become_while_they_waited() {
+    for way in ["Parse", "PREPARE", "DO"] {
+        with_node(1, move |_, node| async move {
+            let (mut user, mut changer) = (Client::new(&node, 1), Client::new(&node, 2));
+            changer.sql("CREATE TABLE t (v date)").await;
+            changer.sql("BEGIN; ALTER TABLE t ALTER v TYPE timestamp").await;
+            let inserts = async {
+                let sql = match way {
+                    "Parse" => {
+                        user.0.parse("", INSERT, &[]).await.expect("parsed");
+                        return execute(&mut user, "", Format::Text, NOON.as_bytes()).await;
+                    }
+                    "PREPARE" => format!("BEGIN; PREPARE p AS {INSERT}; EXECUTE p ('{NOON}'); COMMIT"),
+                    _ => format!("DO $$ BEGIN INSERT INTO t VALUES ('{NOON}'); END $$"),
+                };
+                user.run(&sql).await.map(|_| ())
+            };
+            let (inserted, _) = futures_util::join!(inserts, changer.sql("SELECT pg_sleep(0.3); COMMIT"));
+            inserted.expect(way);
+            assert_eq!(user.sql("SELECT v FROM t").await, [NOON], "{way}");
+        });
+    }
+}
+
+#[test]
+fn who_has_gone_by_types_of_parameters_that_were_out_of_date_has_to_prepare_again() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+        changer.sql("CREATE TABLE t (v date)").await;
+        user.sql("SELECT v FROM t").await;
+        changer.sql("ALTER TABLE t ALTER v TYPE timestamp").await;
+        describe(&mut user, "told", INSERT).await;
+        user.0.parse("binary", INSERT, &[]).await.expect("parsed");
+        let told = execute(&mut user, "told", Format::Text, NOON.as_bytes()).await;
+        let binary = execute(&mut user, "binary", Format::Binary, &[0; 4]).await;
+        for error in [told.unwrap_err(), binary.unwrap_err()] {
+            assert_eq!(error.state(), SqlState::FEATURE_NOT_SUPPORTED);
+            assert_eq!(error.fields().routine, Some("RevalidateCachedQuery"));
+        }
+        describe(&mut user, "again", INSERT).await;
+        execute(&mut user, "again", Format::Text, NOON.as_bytes()).await.expect("inserted");
+        assert_eq!(user.sql("SELECT v FROM t").await, [NOON]);
+    });
+}
+
+#[test]
+fn parameters_keep_types_that_were_right_once_or_lose_nothing() {
+    with_node(1, |_, node| async move {
+        let mut user = Client::new(&node, 1);
+        user.sql("CREATE TABLE t (v int)").await;
+        describe(&mut user, "early", INSERT).await;
+        for ty in ["bigint", "text"] {
+            user.sql(&format!("ALTER TABLE t ALTER v TYPE {ty}")).await;
+            execute(&mut user, "early", Format::Binary, &7_i32.to_be_bytes()).await.expect(ty);
+        }
+        assert_eq!(user.sql("SELECT v FROM t").await, ["7", "7"]);
     });
 }
