@@ -85,6 +85,7 @@ impl Session {
             written: None,
             given: Vec::new(),
             types: Vec::new(),
+            inferred: Default::default(),
             columns: None,
             compiled: Default::default(),
             origin: None,

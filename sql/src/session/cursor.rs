@@ -241,6 +241,7 @@ impl Session {
             written: None,
             given: plan.parameter_types.iter().copied().map(Some).collect(),
             types: plan.parameter_types.clone(),
+            inferred: Default::default(),
             columns: Some(plan.columns.clone()),
             compiled: Default::default(),
             origin: None,

@@ -69,11 +69,18 @@ impl Session {
     }
 
     pub(super) async fn describe_prepared(&mut self, name: &str, sink: &mut dyn ResultSink) -> Result<()> {
-        let prepared = self.statements.get(name).ok_or_else(|| super::portal::no_statement(name))?;
+        let mut prepared = self.statements.get(name).ok_or_else(|| super::portal::no_statement(name))?;
         if let Some(statement) = &prepared.statement {
             self.check_not_failed(statement)?;
         }
-        let compiled = self.compile_prepared(&prepared).await?;
+        let compiled = self.compile_prepared(&prepared).await;
+        let compiled = match compiled {
+            Err(error) if prepared.inferred.may_change() => {
+                Box::pin(self.infer_anew(&mut prepared, error)).await?
+            }
+            compiled => compiled?,
+        };
+        prepared.inferred.tell();
         sink.parameter_description(compiled.as_ref().map_or(&[][..], |c| c.parameter_types()));
         self.describe_columns(&compiled, &[], sink).await
     }

@@ -36,6 +36,9 @@ impl Session {
             txn.has_asked_for_locks = true;
             txn.lock_relation(table, strength).await?;
         }
+        if prepared.inferred.is_unconfirmed() {
+            self.node.catch_up_with(&txn.txn).await?;
+        }
         Ok(())
     }
 

@@ -20,6 +20,7 @@ mod execute;
 mod explain;
 pub mod figures;
 mod fill;
+mod inferred;
 mod lock_table;
 mod metrics;
 mod node;

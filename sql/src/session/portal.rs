@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_txn::{Savepoint, View};
 
+use super::inferred::Inferred;
 use super::plan_cache::{Compiled, PlanKey};
 use super::run::Fetch;
 use super::statements::Origin;
@@ -18,8 +19,11 @@ use crate::parse;
 use crate::plan::plain::is_plain_type;
 use crate::plan::{OutputColumn, Planned, Utility};
 use crate::types::encoding::Way;
-use crate::types::{Datum, Type, parse_text, read_binary};
+use crate::types::{Datum, TextContext, Type, parse_text, read_binary};
 use crate::{Result, SqlError, SqlState};
+
+/// The routine of errors that drivers answer by preparing the statement again.
+pub(super) const REVALIDATE: &str = "RevalidateCachedQuery";
 
 /// A prepared statement.
 pub struct Prepared {
@@ -33,6 +37,8 @@ pub struct Prepared {
     pub given: Vec<Option<Type>>,
     /// Parameter types determined.
     pub types: Vec<Type>,
+    /// How sure those are that were not given.
+    pub inferred: Inferred,
     /// Columns of its rows: they must not change while the client may rely on them.
     pub columns: Option<Vec<OutputColumn>>,
     /// The plan made last.
@@ -49,6 +55,8 @@ pub struct Portal {
     pub compiled: Option<Arc<Compiled>>,
     /// Parameters.
     pub params: Arc<[Datum]>,
+    /// The same as they came, where they may have to be read as other types.
+    pub sent: Option<Box<[Option<Bytes>]>>,
     /// Result formats.
     pub formats: Arc<[Format]>,
     /// Tells it from other portals of the session, past ones too.
@@ -106,9 +114,7 @@ impl Prepared {
         if before.len() == plan.columns.len() && before.iter().zip(&plan.columns).all(same) {
             return Ok(());
         }
-        // Drivers that see this prepare the statement again.
-        let message = "cached plan must not change result type";
-        Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).routine("RevalidateCachedQuery"))
+        Err(prepare_again())
     }
 
     /// Whether a new plan takes the parameters as what they were when the statement was prepared.
@@ -146,8 +152,22 @@ pub(super) fn no_statement(name: &str) -> SqlError {
     }
 }
 
+/// Drivers that see this prepare the statement again: some know it by its routine, others by its words.
+pub(super) fn prepare_again() -> SqlError {
+    let message = "cached plan must not change result type";
+    SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).routine(REVALIDATE)
+}
+
+/// The value of a parameter that has come as text, by now in the server's encoding.
+pub(super) fn read_text(bytes: &[u8], ty: Type, text: &TextContext) -> Result<Datum> {
+    let input = std::str::from_utf8(bytes).map_err(|_| {
+        SqlError::new(SqlState::CHARACTER_NOT_IN_REPERTOIRE, "invalid byte sequence for encoding \"UTF8\"")
+    })?;
+    parse_text(input, ty, text)
+}
+
 /// The format of item `i`: none given means text, one stands for all.
-fn format_at(formats: &[Format], i: usize) -> Format {
+pub(super) fn format_at(formats: &[Format], i: usize) -> Format {
     match formats {
         [] => Format::Text,
         [one] => *one,
@@ -177,7 +197,7 @@ impl Session {
             .collect::<Result<Vec<_>>>()?;
         let text: Arc<str> = sql.into();
         let origin = (!name.is_empty()).then(|| Origin::new(text.clone(), false, self.now()));
-        let prepared = self.make_prepared(parsed.map(|p| p.statement), text, given, origin).await?;
+        let prepared = self.make_prepared(parsed.map(|p| Arc::new(p.statement)), text, given, origin).await?;
         self.statements.put(name.to_owned(), prepared);
         self.journal.note_renamed(name);
         Ok(())
@@ -185,17 +205,18 @@ impl Session {
 
     pub(super) async fn make_prepared(
         &mut self,
-        statement: Option<Statement>,
+        statement: Option<Arc<Statement>>,
         text: Arc<str>,
         given: Vec<Option<Type>>,
         origin: Option<Origin>,
     ) -> Result<Arc<Prepared>> {
         let mut prepared = Prepared {
-            statement: statement.map(Arc::new),
+            statement,
             text,
             written: None,
             given,
             types: Vec::new(),
+            inferred: Default::default(),
             columns: None,
             compiled: Default::default(),
             origin,
@@ -204,6 +225,7 @@ impl Session {
             self.check_not_failed(statement)?;
             let compiled = self.compile_prepared(&prepared).await?.expect("not empty");
             prepared.types = compiled.parameter_types().to_vec();
+            prepared.note_inferred();
             if let Planned::Query(plan) = &compiled.planned {
                 prepared.columns = Some(plan.columns.clone());
             }
@@ -233,6 +255,7 @@ impl Session {
         };
         let mut compiled = self.compile_statement(statement, &prepared.given, Some(key)).await?;
         if !prepared.takes_same(&compiled) {
+            self.check_inferred(prepared, &compiled)?;
             compiled = Box::pin(self.compile_as_told(statement, &prepared.types)).await?;
         }
         prepared.check_columns(&compiled)?;
@@ -261,7 +284,7 @@ impl Session {
         parameters: &[Option<Bytes>],
         result_formats: &[Format],
     ) -> Result<()> {
-        let prepared = self.statements.get(statement).ok_or_else(|| no_statement(statement))?;
+        let mut prepared = self.statements.get(statement).ok_or_else(|| no_statement(statement))?;
         if !name.is_empty() && (self.portals.contains_key(name) || self.cursors.contains(name)) {
             return Err(SqlError::new(
                 SqlState::DUPLICATE_CURSOR,
@@ -271,7 +294,13 @@ impl Session {
         if let Some(statement) = &prepared.statement {
             self.check_not_failed(statement)?;
         }
-        let compiled = self.compile_for_values(&prepared).await?;
+        let compiled = self.compile_for_values(&prepared).await;
+        let compiled = match compiled {
+            Err(error) if prepared.may_read_again(parameter_formats, parameters) => {
+                Box::pin(self.infer_anew(&mut prepared, error)).await?
+            }
+            compiled => compiled?,
+        };
         let types = compiled.as_ref().map_or(&[][..], |c| c.parameter_types());
         if types.len() != parameters.len() {
             return Err(SqlError::new(
@@ -302,25 +331,18 @@ impl Session {
                 (Some(bytes), Format::Binary) => {
                     read_binary(&encoding.binary(bytes, ty.kind, Way::In, &text)?, ty, &text)?
                 }
-                (Some(bytes), Format::Text) => {
-                    let bytes = encoding.text(bytes, Way::In)?;
-                    let input = std::str::from_utf8(&bytes).map_err(|_| {
-                        SqlError::new(
-                            SqlState::CHARACTER_NOT_IN_REPERTOIRE,
-                            "invalid byte sequence for encoding \"UTF8\"",
-                        )
-                    })?;
-                    parse_text(input, ty, &text)?
-                }
+                (Some(bytes), Format::Text) => read_text(&encoding.text(bytes, Way::In)?, ty, &text)?,
             });
         }
         self.last_portal += 1;
         let size = parameters.iter().flatten().map(Bytes::len).sum::<usize>();
         let weight = size_of::<Portal>() + prepared.text.len() + size;
+        let sent = prepared.may_read_again(parameter_formats, parameters).then(|| Box::from(parameters));
         let portal = Box::new(Portal {
             prepared,
             compiled,
             params: params.into(),
+            sent,
             formats: result_formats.into(),
             number: self.last_portal,
             weight,
@@ -347,6 +369,10 @@ impl Session {
         }
         let (name, mut portal) = self.portals.remove_entry(name).expect("just seen");
         let outcome = self.run_portal(&mut portal, max_rows, sink).await;
+        let outcome = match outcome {
+            Err(error) => Box::pin(self.run_inferred_anew(&mut portal, error, max_rows, sink)).await,
+            done => done,
+        };
         if outcome.is_ok() && (self.txn.is_some() || portal.is_fresh()) {
             self.portals.insert(name, portal);
         }

@@ -133,6 +133,7 @@ impl Execute {
             prepared: self.prepared.clone(),
             compiled: self.compiled.clone(),
             params: self.params.clone(),
+            sent: None,
             formats: self.formats.clone(),
             number: self.number,
             weight: self.weight,
@@ -193,6 +194,15 @@ impl Journal {
     pub(super) fn note_renamed(&mut self, name: &str) {
         if self.executed.contains(name) {
             self.give_up();
+        }
+    }
+
+    /// The portal that is being executed has got other types and values.
+    pub(super) fn note_bound_anew(&mut self, portal: &Portal) {
+        if let Some(Act::Execute(execute)) = &mut self.running {
+            execute.prepared = portal.prepared.clone();
+            execute.compiled = portal.compiled.clone();
+            execute.params = portal.params.clone();
         }
     }
 

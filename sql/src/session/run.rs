@@ -160,6 +160,7 @@ impl Session {
             written: Some(written),
             given,
             types: plan.parameter_types.clone(),
+            inferred: Default::default(),
             columns: None,
             compiled: Default::default(),
             origin: None,
@@ -258,6 +259,7 @@ impl Session {
             let outcome = self.try_query(&mut compiled, prepared, &params, fetch, sink, &mut has_begun).await;
             let error = match outcome {
                 Ok(done) => {
+                    prepared.inferred.confirm();
                     self.apply_effects().await?;
                     self.tell_notices(sink);
                     if let Some(txn) = &mut self.txn {
@@ -407,6 +409,7 @@ impl Session {
         let statement = prepared.statement.as_deref().expect("it was planned before");
         let mut compiled = self.compile_statement(statement, &prepared.given, None).await?;
         if !prepared.takes_same(&compiled) {
+            self.check_inferred(prepared, &compiled)?;
             compiled = self.compile_as_told(statement, &prepared.types).await?;
         }
         prepared.check_columns(&compiled)?;

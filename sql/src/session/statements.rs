@@ -51,6 +51,13 @@ impl Statements {
         self.0.lock().insert(name, prepared);
     }
 
+    /// Keeps one in the place of another, if that is still there.
+    pub fn replace(&self, old: &Arc<Prepared>, new: &Arc<Prepared>) {
+        if let Some(kept) = self.0.lock().values_mut().find(|kept| Arc::ptr_eq(kept, old)) {
+            *kept = new.clone();
+        }
+    }
+
     /// Forgets one; false: there was none.
     pub fn remove(&self, name: &str) -> bool {
         self.0.lock().remove(name).is_some()

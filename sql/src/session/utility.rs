@@ -211,11 +211,17 @@ impl Session {
                 }
                 let sent = if simple { &self.batch.text } else { &work.text };
                 let origin = Some(Origin::new(sent.clone(), true, self.now()));
-                let (statement, text) = ((**statement).clone(), work.text.clone());
-                let prepared = self.make_prepared(Some(statement), text, types.clone(), origin).await?;
+                let (statement, text) = (Arc::new((**statement).clone()), work.text.clone());
+                let mut prepared = self.make_prepared(Some(statement), text, types.clone(), origin).await?;
                 if self.in_block() {
                     Box::pin(self.lock_prepared(&prepared)).await?;
+                    if prepared.inferred.is_unconfirmed() {
+                        // It may have waited for a change of the columns that its parameters have their types from.
+                        prepared = Box::pin(self.prepare_anew(&prepared)).await?;
+                    }
                 }
+                // Unlike Parse it has asked for the catalog.
+                prepared.inferred.confirm();
                 self.statements.put(name.name.clone(), prepared);
                 "PREPARE".into()
             }
