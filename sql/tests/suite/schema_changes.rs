@@ -184,3 +184,14 @@ fn parameters_keep_types_that_were_right_once_or_lose_nothing() {
         assert_eq!(user.sql("SELECT v FROM t").await, ["7", "7"]);
     });
 }
+
+#[test]
+fn a_key_that_was_too_large_for_its_column_is_found_once_another_node_has_widened_that() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
+        changer.sql("CREATE TABLE t (k int PRIMARY KEY)").await;
+        user.sql("SELECT k FROM t").await;
+        changer.sql("ALTER TABLE t ALTER k TYPE bigint; INSERT INTO t VALUES (5000000000)").await;
+        assert_eq!(user.sql("SELECT k FROM t WHERE k = 5000000000").await, ["5000000000"]);
+    });
+}
