@@ -446,6 +446,9 @@ impl Session {
             sink.check_rows()?;
             // It may have found nothing to do.
             txn.txn.lock_now(true).await?;
+            if txn.is_unchecked() && !plan.changes_rows && !plan.locks_rows {
+                Box::pin(txn.txn.read_ts()).await?;
+            }
             self.check_unlocked()?;
             self.note_query_taken(compiled, text, began, rows);
             return Ok((Some(tag(plan.kind, rows)), PortalState::Done));
