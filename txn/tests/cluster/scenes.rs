@@ -1277,3 +1277,28 @@ fn a_commit_that_is_refused_behind_a_long_sync_can_be_tried_again() {
         );
     });
 }
+
+/// A refusal does not say that the tenure is over: where the support comes back, no next leaseholder tidies up.
+#[test]
+fn intents_are_resolved_after_a_refusal_under_a_lease_that_goes_on() {
+    let cluster = Cluster::new(1, with_rows());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let (db, machine) = (cluster.db(leader).expect("it runs"), &cluster.machines[leader]);
+        let mut txn = db.begin(TxnOptions::default());
+        txn.insert_new(vec![(bytes("b"), bytes("1"))]).await.expect("it is not there");
+        cluster.sleep_ms(50).await;
+        (1..NODES).for_each(|behind| cluster.crash((leader + behind) % NODES));
+        machine.env.disk.set_sync_nanos(2_000_000_000, 2_000_000_000);
+        let writer = Arc::clone(&db);
+        cluster.spawn(leader, async move { drop(put(&writer, "a", "1").await) });
+        cluster.sleep_ms(5).await;
+        machine.env.disk.set_sync_nanos(20_000, 400_000);
+        cluster.spawn(leader, async move { txn.rollback().await });
+        cluster.sleep_ms(2_500).await;
+        // It lacks an entry, so it is not elected.
+        cluster.start((leader + 1) % NODES).await;
+        cluster.sleep_ms(3_000).await;
+        assert_nothing_is_left(&*machine.engine, &db);
+    });
+}
