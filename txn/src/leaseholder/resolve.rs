@@ -177,7 +177,10 @@ impl Leaseholder {
         while !does_nothing(&effects) {
             let lease = self.lease()?;
             match self.propose(lease, effects.clone(), None, &CancelToken::default()).await {
-                Err(error @ (TxnError::Unavailable(_) | TxnError::Ambiguous(_))) if !self.is_over() => {
+                // What the log refuses for want of support is a `Retry`, though the lease may go on.
+                Err(error @ (TxnError::Retry { .. } | TxnError::Unavailable(_) | TxnError::Ambiguous(_)))
+                    if !self.is_over() =>
+                {
                     tracing::debug!(%error, "what a transaction has left is tidied up later");
                     self.store.env().runtime.sleep(TRY_AGAIN).await;
                     effects.writes = self.unpaid(std::mem::take(&mut effects.writes))?;
