@@ -186,6 +186,21 @@ fn parameters_keep_types_that_were_right_once_or_lose_nothing() {
 }
 
 #[test]
+fn a_cursor_keeps_the_types_of_its_values_when_the_catalog_changes_behind_bind() {
+    with_node(1, |_, node| async move {
+        let (mut user, mut answers) = (Client::new(&node, 1), Texts::default());
+        user.sql("BEGIN").await;
+        let bigint = 20;
+        user.0.parse("", "DECLARE c CURSOR FOR SELECT $1 + 1", &[bigint]).await.expect("parsed");
+        user.0.bind("", "", &[], &[Some("5000000000".into())], &[]).await.expect("bound");
+        Client::new(&node, 2).sql("CREATE TABLE other (k int)").await;
+        user.0.execute("", 0, &mut answers).await.expect("declared");
+        user.0.sync(false, &mut answers).await.expect("goes on");
+        assert_eq!(user.sql("FETCH ALL FROM c").await, ["5000000001"]);
+    });
+}
+
+#[test]
 fn a_key_that_was_too_large_for_its_column_is_found_once_another_node_has_widened_that() {
     with_nodes(1, |_, [near, far]| async move {
         let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
