@@ -446,7 +446,13 @@ impl Session {
         portal.state = PortalState::Done;
         self.enter_named_past(&statement).await?;
         let version = self.derived().version;
-        let compiled = portal.compiled.clone().filter(|c| c.version == version);
+        let compiled = match portal.compiled.clone() {
+            // The values have been read as these types.
+            Some(old) if old.version != version && !portal.params.is_empty() => {
+                Some(Box::pin(self.compile_as_told(&statement, old.parameter_types())).await?)
+            }
+            compiled => compiled.filter(|c| c.version == version),
+        };
         let (params, formats) = (portal.params.clone(), portal.formats.clone());
         let text = portal.prepared.text.clone();
         let work = Work { is_simple: false, statement, text, compiled, params, formats };
