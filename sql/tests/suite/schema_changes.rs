@@ -201,6 +201,21 @@ fn a_cursor_keeps_the_types_of_its_values_when_the_catalog_changes_behind_bind()
 }
 
 #[test]
+fn parameters_keep_their_types_when_their_own_session_changes_the_column() {
+    with_nodes(1, |_, nodes| async move {
+        for node in nodes {
+            let mut user = Client::new(&node, 1);
+            user.sql("CREATE TABLE t (v int)").await;
+            describe(&mut user, "early", INSERT).await;
+            user.sql("ALTER TABLE t ALTER v TYPE numeric").await;
+            execute(&mut user, "early", Format::Binary, &7_i32.to_be_bytes()).await.expect("inserted");
+            assert_eq!(user.sql("SELECT v FROM t").await, ["7"]);
+            user.sql("DROP TABLE t").await;
+        }
+    });
+}
+
+#[test]
 fn a_key_that_was_too_large_for_its_column_is_found_once_another_node_has_widened_that() {
     with_nodes(1, |_, [near, far]| async move {
         let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
