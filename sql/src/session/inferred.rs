@@ -1,5 +1,5 @@
 //! Types of parameters that Parse has inferred. It takes no lock and asks nobody, so its catalog may be from before a schema
-//! change: only the statement's first run shows that they were right.
+//! change: only the statement's first run, or a schema change of its own session, shows that they were right.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -58,6 +58,15 @@ impl Statements {
         }
     }
 
+    /// A version of the catalog is known to be current: the types are right that plans by it have.
+    pub fn confirm(&self, version: u64) {
+        for prepared in self.0.lock().values() {
+            if prepared.compiled.lock().as_ref().is_some_and(|(_, compiled)| compiled.version == version) {
+                prepared.inferred.confirm();
+            }
+        }
+    }
+
     /// Forgets one; false: there was none.
     pub fn remove(&self, name: &str) -> bool {
         self.0.lock().remove(name).is_some()

@@ -587,6 +587,9 @@ impl Session {
             return Err(read_only(verb(utility)));
         }
         self.node.catch_up(&self.cancel).await?;
+        // What the session has prepared before its own change was not out of date.
+        let version = self.derived().version;
+        self.statements.confirm(version);
         self.begin_outermost().await;
         let (mut tries, mark) = (0, sink.mark());
         // One that steps aside has its own, whatever the settings say.
