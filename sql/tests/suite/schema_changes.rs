@@ -216,6 +216,22 @@ fn parameters_keep_their_types_when_their_own_session_changes_the_column() {
 }
 
 #[test]
+fn values_keep_their_types_in_a_past_where_the_column_had_another() {
+    with_node(1, |_, node| async move {
+        let (mut user, mut answers) = (Client::new(&node, 1), Texts::default());
+        user.sql("CREATE TABLE t (v int); INSERT INTO t VALUES (7)").await;
+        let then = user.sql("SELECT clock_timestamp()::text FROM pg_sleep(0.1)").await.remove(0);
+        user.sql("SELECT pg_sleep(0.1)").await;
+        user.sql("ALTER TABLE t ALTER v TYPE bigint").await;
+        let sql = "SELECT (v + $2)::text AS total FROM t AS OF SYSTEM TIME $1";
+        user.0.parse("", sql, &[]).await.expect("parsed");
+        user.0.bind("", "", &[], &[Some(then.into()), Some("5000000000".into())], &[]).await.expect("bound");
+        user.0.execute("", 0, &mut answers).await.expect("read");
+        assert_eq!(answers.rows, ["5000000007"]);
+    });
+}
+
+#[test]
 fn a_key_that_was_too_large_for_its_column_is_found_once_another_node_has_widened_that() {
     with_nodes(1, |_, [near, far]| async move {
         let (mut changer, mut user) = (Client::new(&near, 1), Client::new(&far, 1));
