@@ -346,7 +346,12 @@ impl Session {
         if self.txn.as_ref().is_some_and(|t| t.past.is_some()) {
             if compiled.version != self.derived().version {
                 let statement = prepared.statement.as_ref().expect("it is no fingerprint's");
-                let anew = Box::pin(self.compile_statement(statement, &prepared.given, None)).await?;
+                let mut anew = Box::pin(self.compile_statement(statement, &prepared.given, None)).await?;
+                // The values have been read as these.
+                let types = compiled.parameter_types();
+                if types.iter().zip(anew.parameter_types()).any(|(read, then)| read.kind != then.kind) {
+                    anew = Box::pin(self.compile_as_told(statement, types)).await?;
+                }
                 prepared.check_columns(&anew)?;
                 *compiled = anew;
             }
