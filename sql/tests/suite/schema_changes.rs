@@ -36,7 +36,7 @@ fn constants_are_read_as_what_another_node_has_just_made_of_their_columns() {
 
         changer.sql("ALTER TYPE e RENAME VALUE 'a' TO 'old'; ALTER TYPE e RENAME VALUE 'b' TO 'a'").await;
         user.sql("INSERT INTO t VALUES (3, '3', 'a')").await;
-        assert_eq!(user.sql("SELECT w FROM t ORDER BY k").await, ["old", "old", "a"]);
+        assert_eq!(user.sql("SELECT w::text FROM t ORDER BY k").await, ["old", "old", "a"]);
     });
 }
 
