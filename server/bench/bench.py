@@ -87,6 +87,7 @@ def main():
         args.copy_rows, args.oltp_rows, args.count_rows, args.scan_rows = 20_000, 4_000, 100_000, 20_000
         args.child_rows, args.tables, args.steps = 200, 5, 10_000
         args.large_rows, args.range_mib, args.idle_ranges = 20_000, 2, 20
+    args.ticks = ticks()
     with tempfile.TemporaryDirectory(prefix="cairn-bench-", dir=args.dir) as root:
         os.chmod(root, 0o755)
         if args.limits:
@@ -106,7 +107,18 @@ def main():
     publish(args, "results", results, report(args, results))
 
 
+def ticks():
+    """Of all cores so far: those that a hypervisor has given to others, and all (proc_stat(5))."""
+    with open("/proc/stat") as stat:
+        counts = [int(count) for count in stat.readline().split()[1:9]]
+    return counts[-1], sum(counts)
+
+
 def publish(args, name, results, text):
+    stolen, passed = (now - before for now, before in zip(ticks(), args.ticks))
+    results["stolen"] = stolen / passed
+    # It comes in bursts, which hit one side of a ratio and not the other.
+    text += f"\nThe machine's host took {results['stolen']:.0%} of the processor time meanwhile: with more than a few, ratios say little.\n"
     print(text)
     if not args.smoke:
         out = pathlib.Path(args.out)
