@@ -29,8 +29,8 @@ pub enum NodeCommand {
     /// Have a node send its clients away, within ten seconds, and give up its lease.
     ///
     /// It goes on without: its replica votes, so that the data is as safe as before. So nobody notices when it is
-    /// stopped after that. Started again, it takes clients. It is refused where no quorum would be left without this
-    /// node and those that are dead or drained.
+    /// stopped after that. Started again, it takes clients. It is refused where another voter is dead or drained, and
+    /// no quorum would be left without both. Of two nodes none can be stopped without an outage, drained or not.
     Drain {
         /// The node's number.
         node: u64,
