@@ -268,16 +268,6 @@ async fn change_terms(
         // Whom this store may vote for now must serve above what it had promised (R10).
         inner.hlc.observe(now.hlc);
     }
-    let stores = inner.cluster.peers.read().len() + 1;
-    let off = terms.is_off_by(stores, now);
-    let tolerated = inner.config.liveness.tolerated_offset_micros();
-    if off > tolerated {
-        return Err(format!(
-            "this node's clock is off by at least {} ms from those of most nodes; {} ms are tolerated",
-            off / 1000,
-            tolerated / 1000
-        ));
-    }
     if !frames.is_empty() {
         for turn in turns.values_mut() {
             *turn = Turn { next: if turn.is_in_doubt() { 0 } else { turn.next }, asked: 0 };
@@ -291,6 +281,17 @@ async fn change_terms(
             Ok(message) => answers.extend(terms.receive(from, &message, now).map(|answer| (from, answer))),
             Err(error) => tracing::warn!(from, %error, "undecodable liveness message"),
         }
+    }
+    // As soon as it is measured: each further request for support would keep the others from replacing this store.
+    let stores = inner.cluster.peers.read().len() + 1;
+    let off = terms.is_off_by(stores, now);
+    let tolerated = inner.config.liveness.tolerated_offset_micros();
+    if off > tolerated {
+        return Err(format!(
+            "this node's clock is off by at least {} ms from those of most nodes; {} ms are tolerated",
+            off / 1000,
+            tolerated / 1000
+        ));
     }
     let has_begun = terms.begun() != inner.cluster.terms.read().begun();
     let after = terms.keep();

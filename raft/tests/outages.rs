@@ -287,6 +287,27 @@ fn a_leader_that_hears_nobody_is_replaced_nearly_as_soon_as_a_dead_one() {
     assert!(longest <= 750, "after {longest} ms");
 }
 
+/// It asks each other store once, and knows by their answers.
+#[test]
+fn a_leader_whose_clock_has_jumped_stops_within_a_heartbeat_or_so() {
+    let mut longest = 0;
+    for seed in support::seeds(40) {
+        let world = World::new(seed, Faults::default());
+        world.run(async {
+            let leader = world.up().await;
+            world.sleep(1_000 + seed * 13 % 200).await;
+            world.machines[leader].env.clock.jump(if seed.is_multiple_of(2) { -700_000 } else { 700_000 });
+            let (store, begun) = (world.store(leader).expect("it runs"), world.now_ms());
+            while store.failure().is_none() && world.now_ms() < begun + 1_000 {
+                world.sleep(1).await;
+            }
+            longest = longest.max(world.now_ms() - begun);
+        });
+    }
+    println!("{longest} ms");
+    assert!(longest <= 140, "after {longest} ms");
+}
+
 /// Its last flush may take long.
 #[test]
 fn a_store_that_is_closed_keeps_nobody_from_serving() {
