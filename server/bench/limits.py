@@ -15,6 +15,7 @@ import signal
 import statistics
 import subprocess
 import tempfile
+import threading
 import time
 
 import replicated
@@ -34,6 +35,9 @@ OTHERS_ROWS, OTHERS_RATE = 10_000, 300
 # Seconds for which they are timed at least.
 SHORTEST = 0.5
 
+# Seconds between the writes that show whether the disk itself stands still, and their bytes.
+DISK_PAUSE, DISK_BYTES = 0.05, 4096
+
 
 def measure(args, root):
     root = pathlib.Path(root)
@@ -45,7 +49,7 @@ def measure(args, root):
     with started(args, root, args.nodes) as cairn:
         rows += large(args, cairn, root, script)
     with started(args, root, NODES) as cairn:
-        rows += changing_ranges(args, cairn, script)
+        rows += changing_ranges(args, cairn, root, script)
     with started(args, root, NODES) as few, started(args, root, NODES) as many:
         rows += idle_ranges(args, few, many, script)
     return replicated.heading(args) | {"nodes": args.nodes, "rows": rows}
@@ -108,7 +112,7 @@ def large(args, cairn, root, script):
     os.sync()
     theirs = large_at_postgres(args, root, script, statements)
     cairn.psql(CREATE_LARGE)
-    _, usual = beside(cairn, script, lambda: time.sleep(args.runs * args.seconds))
+    usual = usual_p99(args, cairn, script, args.runs)
     rows = []
     for name, statement in statements.items():
         for node in cairn.nodes:
@@ -140,7 +144,7 @@ def large_at_postgres(args, root, script, statements):
         postgres.start()
         make_others(postgres)
         postgres.psql(CREATE_LARGE)
-        _, usual = beside(postgres, script, lambda: time.sleep(args.runs * args.seconds))
+        usual = usual_p99(args, postgres, script, args.runs)
         found = {name: beside(postgres, script, lambda: postgres.timed(text)) for name, text in statements.items()}
     finally:
         postgres.stop()
@@ -160,6 +164,33 @@ def beside(peer, script, work):
     """What `work` returns, and the p99 of the others meanwhile."""
     result, times, _ = others_beside(peer, script, work)
     return result, p99_of(times)
+
+
+def usual_p99(args, peer, script, runs):
+    """The median of several runs: one stall of the disk makes a run's p99 a hundred times what it is else."""
+    return statistics.median(beside(peer, script, lambda: time.sleep(args.seconds))[1] for _ in range(runs))
+
+
+@contextlib.contextmanager
+def disk_watched(root):
+    """A list, which gets the ms that each of a few small synced writes takes meanwhile. They go past any server."""
+    times, is_over = [], threading.Event()
+    with tempfile.TemporaryFile(dir=root) as file:
+
+        def watch():
+            while not is_over.wait(DISK_PAUSE):
+                begin = time.monotonic()
+                os.pwrite(file.fileno(), bytes(DISK_BYTES), 0)
+                os.fdatasync(file.fileno())
+                times.append((time.monotonic() - begin) * 1000)
+
+        watcher = threading.Thread(target=watch)
+        watcher.start()
+        try:
+            yield times
+        finally:
+            is_over.set()
+            watcher.join()
 
 
 def p99_of(times):
@@ -186,23 +217,31 @@ def others_beside(peer, script, work, may_fail=False):
     return result, sorted(int(found) / 1000 for found in micros if found != "failed"), failed
 
 
-def changing_ranges(args, cairn, script):
-    """The others' own table has a change of its ranges each second. What is usual is timed right before each kind of them."""
+def changing_ranges(args, cairn, root, script):
+    """The others' own table has a change of its ranges each second. What is usual is timed right before each run of them."""
     half = f"AT VALUES ({OTHERS_ROWS // 2})"
 
     def in_turn(statements):
         def work():
-            for statement in statements * math.ceil(args.runs * args.seconds / len(statements)):
+            for statement in statements * math.ceil(args.seconds / len(statements)):
                 cairn.psql(statement)
                 time.sleep(1)
 
         return work
 
-    def row(name, work):
-        _, usual = beside(cairn, script, lambda: time.sleep(args.runs * args.seconds))
-        _, times, failed = others_beside(cairn, script, work, may_fail=True)
-        detail = f"{p99_of(times):.1f} and {usual:.1f} ms; the longest {times[-1]:,.0f} ms; {failed} of {len(times) + failed:,} failed"
-        return bounded(f"{name}: p99 against its usual", p99_of(times) / usual, detail, most=2)
+    def row(name, work, rounds=args.runs):
+        usual, runs, failed, syncs = [], [], 0, []
+        for _ in range(rounds):
+            usual.append(usual_p99(args, cairn, script, args.runs // rounds))
+            with disk_watched(root) as watched:
+                _, times, failures = others_beside(cairn, script, work, may_fail=True)
+            runs.append(times)
+            failed += failures
+            syncs += watched
+        p99, usual = statistics.median(map(p99_of, runs)), statistics.median(usual)
+        longest = f"the longest {max(times[-1] for times in runs):,.0f} ms, a plain sync beside it {max(syncs):,.0f}"
+        detail = f"{p99:.1f} and {usual:.1f} ms; {longest}; {failed} of {sum(map(len, runs)) + failed:,} failed"
+        return bounded(f"{name}: p99 against its usual", p99 / usual, detail, most=2)
 
     split, merge = f"ALTER TABLE others SPLIT {half}", f"ALTER TABLE others MERGE {half}"
     rows = [row("splits and merges", in_turn([split, merge])), row("crews made and ended", in_turn([f"{split} APART", merge]))]
@@ -212,7 +251,7 @@ def changing_ranges(args, cairn, script):
     rows.append(row("leases moved", in_turn(moves)))
     cairn.psql(CREATE_LARGE, f"INSERT INTO large SELECT i, 0, repeat(md5(i::text), 16) FROM generate_series(1, {args.large_rows // 10}) i")
     until_resolved(cairn)
-    rows.append(row(f"a node with {args.large_rows // 10:,} rows is replaced", cairn.replace_last))
+    rows.append(row(f"a node with {args.large_rows // 10:,} rows is replaced", cairn.replace_last, rounds=1))
     return rows
 
 
@@ -253,7 +292,7 @@ def report(results):
         "",
         f"`make bench BENCH=--limits` at {results['commit']}: {results['cores']} cores, {results['seconds']} s a run, "
         f"median of {results['runs']}; {nodes}, for ranges that change or are idle {NODES}.",
-        f"Others change single rows of a table of their own, {OTHERS_RATE} a second.",
+        f"Others change single rows of a table of their own, {OTHERS_RATE} a second. Large transactions and the node's replacement run once.",
         "",
         *replicated.table_of_bounded(results["rows"]),
         "",
