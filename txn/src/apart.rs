@@ -15,6 +15,7 @@
 //! - Who asks a crew that has ended is told so by its own node, as by a leaseholder whose keys are elsewhere. What has become of a commit
 //!   is asked of who has its anchor now.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +39,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// How long it may take until a node knows what a leaseholder has done.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
+
+/// A transaction that has had locks for so long is not to be lost for a lease that need not move.
+const SHORT: Duration = Duration::from_millis(100);
 
 /// Between two attempts.
 const TRY_AGAIN: Duration = Duration::from_millis(10);
@@ -228,6 +232,13 @@ impl Db {
         self.patiently(cancel, relocate).await
     }
 
+    /// Whether a lease that this node has should stay for now, unless it has to go. Transactions of its own gateway end with it, so it waits
+    /// for those that are not short, and for any with intents. It takes a tenth of a second to say.
+    pub async fn needs_lease(&self, captain: RangeId) -> bool {
+        let Some(leaseholder) = self.crew(captain).leaseholder() else { return false };
+        leaseholder.has_lasting_locks(SHORT, Some(self.node)).await
+    }
+
     /// The captain of the crew that one which this node leads is to become a part of, as soon as it has its replicas on the same nodes.
     /// Its own, while another one is to become a part of it.
     pub fn joins(&self, captain: RangeId) -> Option<RangeId> {
@@ -322,6 +333,17 @@ impl Leaseholder {
         {
             *joins = Some((self.captain, now));
         }
+    }
+
+    /// Whether some transaction has intents; or has locks now and after a `moment`, and is of the `gateway`, if one is named.
+    pub(crate) async fn has_lasting_locks(&self, moment: Duration, gateway: Option<NodeId>) -> bool {
+        let owners = || -> BTreeSet<_> {
+            let all = self.locks.list().into_iter().map(|lock| lock.who);
+            all.filter(|who| gateway.is_none_or(|node| who.node == node)).map(|who| who.owner).collect()
+        };
+        let before = owners();
+        self.store.env().runtime.sleep(moment).await;
+        !before.is_disjoint(&owners()) || !self.holders.is_empty()
     }
 
     /// Has the node `to` lead this crew.

@@ -239,7 +239,8 @@ impl Keeper {
         else {
             return Ok(false);
         };
-        if clock.wall_micros() < lease.start.micros() + REST.as_micros() as u64 {
+        let rests = clock.wall_micros() < lease.start.micros() + REST.as_micros() as u64;
+        if rests || self.db.needs_lease(captain).await {
             return Ok(false);
         }
         let Some(progress) = store.progress_of_crew(captain).await else { return Ok(false) };

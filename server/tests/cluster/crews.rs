@@ -214,6 +214,37 @@ async fn leases_go_where_they_are_told_and_leave_nodes_that_end() {
     tellers.end(&cluster.nodes[1]).await;
 }
 
+/// It would end with the lease. One of another node outlives that, and is not waited for.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_goes_for_balance_only_when_an_open_transaction_of_its_own_node_is_through() {
+    let root = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster { nodes: Vec::new() };
+    for number in 0..3 {
+        let others: Vec<u16> = cluster.nodes.iter().map(|node| node.rpc).collect();
+        let store = root.path().join(format!("n{number}"));
+        cluster.nodes.push(Node::launch_with_options(&store, free_port(), free_port(), &others, &[]));
+        cluster.nodes[number].serves();
+    }
+    cluster.until(|rows| roles(rows) == ["voter"; 3]);
+    let client = open_bank(&cluster.nodes[1]).await;
+    let (crew, ..) = ranges(&client, "accounts").await[1];
+    client.batch_execute(&format!("ALTER RANGE {crew} RELOCATE LEASE TO 1")).await.unwrap();
+    let (own, other) = (cluster.nodes[0].connect().await, cluster.nodes[2].connect().await);
+    own.batch_execute("BEGIN; UPDATE accounts SET balance = 1 WHERE id = 15").await.unwrap();
+    other.batch_execute("BEGIN; UPDATE accounts SET balance = 1 WHERE id = 16").await.unwrap();
+    // Where the machine stands still for half a second leases go by election, and wait for nobody.
+    let has_stood = || cluster.nodes.iter().any(|node| node.log().contains("supported no more"));
+    // A lease rests for 20 s, and is looked at every third second.
+    tokio::time::sleep(Duration::from_secs(26)).await;
+    assert!(state(&own, "COMMIT").await.is_empty() || has_stood());
+    let begun = Instant::now();
+    while holders(&client).await != [1, 2, 3] && !has_stood() {
+        assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", ranges(&client, "accounts").await);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(state(&other, "COMMIT").await.is_empty() || has_stood());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn ranges_that_are_there_already_are_led_apart() {
     let root = tempfile::tempdir().unwrap();

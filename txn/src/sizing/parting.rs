@@ -17,7 +17,6 @@
 //! **Transactions.** One that has locks on keys that leave cannot go on, as it could behind a lease that moves. So no crew is cut while a transaction has
 //! had locks there for a tenth of a look: those that are hit are short. And none joins another one while anybody has a lock in either.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -153,7 +152,7 @@ impl Parting {
             part = busy_part(&written, &reached, lowest).map(|span| (span, Boundary::Load));
         }
         let Some((span, boundary)) = part else { return Ok(false) };
-        if has_lasting_locks(leaseholder, sizing).await {
+        if leaseholder.has_lasting_locks(sizing.look_every / 10, None).await {
             return Ok(true);
         }
         if !span.end.is_empty() && leaseholder.has_key(&span.end) {
@@ -188,14 +187,6 @@ fn heir(leaseholder: &Leaseholder, is_small: bool, is_cold: bool) -> Result<Opti
 fn is_small(sizes: &[(&RangeDescriptor, u64)], sizing: &Sizing) -> bool {
     let most = sizes.iter().map(|(_, bytes)| sizing.max_bytes.max(*bytes)).fold(0, u64::saturating_add);
     most <= sizing.crew_bytes / 8
-}
-
-/// Whether some transaction has intents, or locks for longer than a moment.
-async fn has_lasting_locks(leaseholder: &Leaseholder, sizing: &Sizing) -> bool {
-    let owners = || leaseholder.locks.list().iter().map(|lock| lock.who.owner).collect::<BTreeSet<_>>();
-    let before = owners();
-    leaseholder.store.env().runtime.sleep(sizing.look_every / 10).await;
-    !before.is_disjoint(&owners()) || !leaseholder.holders.is_empty()
 }
 
 /// The later half of some ranges, ascending, that have more than `most` bytes. The last range of all stays: new tables begin there.
