@@ -485,9 +485,10 @@ fn a_conflict_that_changes_an_answer_is_told_with_all_that_is_known() {
         let mut other = session(&nodes[0], 1);
         sql(&mut other, "CREATE TABLE t (a bigint, b bigint, c bigint, PRIMARY KEY (a, b))").await;
         sql(&mut other, "INSERT INTO t VALUES (1, 2, 0)").await;
-        for node in &nodes {
+        let begins = ["BEGIN", "BEGIN ISOLATION LEVEL REPEATABLE READ"];
+        for (node, begin) in nodes.iter().flat_map(|node| begins.map(|begin| (node, begin))) {
             let mut one = session(node, 2);
-            sql(&mut one, "BEGIN").await;
+            sql(&mut one, begin).await;
             sql(&mut one, "SELECT c FROM t WHERE a = 1 AND b = 2").await;
             sql(&mut one, "SAVEPOINT s").await;
             sql(&mut other, "UPDATE t SET c = c + 1 WHERE a = 1 AND b = 2").await;
@@ -497,8 +498,10 @@ fn a_conflict_that_changes_an_answer_is_told_with_all_that_is_known() {
                         Key (a, b)=(1, 2) of table \"t\" was changed by session 1";
             assert!(lost.starts_with(told), "{lost}");
             assert!(lost.contains("whose statement was: UPDATE t SET c = c + "), "{lost}");
-            // It rests as a whole on what has changed.
-            assert!(attempt(&mut one, "ROLLBACK TO s").await.expect_err("lost").starts_with("40001"));
+            if begin == "BEGIN" {
+                // It rests as a whole on what has changed.
+                assert!(attempt(&mut one, "ROLLBACK TO s").await.expect_err("lost").starts_with("40001"));
+            }
             assert!(attempt(&mut one, "SELECT 1").await.expect_err("lost").starts_with("25P02"));
             sql(&mut one, "ROLLBACK").await;
             assert_eq!(sql(&mut one, "SELECT count(*) FROM t").await, [[1]]);

@@ -133,6 +133,8 @@ pub(crate) struct LockedPoint {
     pub(crate) stamp: Stamp,
     /// It was written after the snapshot.
     pub(crate) newer: bool,
+    /// By this SQL session then, if that is known.
+    pub(crate) writer: Option<u64>,
     /// The transaction itself has written it, as an intent.
     pub(crate) is_own: bool,
     /// The snapshot.

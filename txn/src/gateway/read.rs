@@ -10,7 +10,7 @@ use super::buffer::Written;
 use super::held_locks::Seen;
 use super::participant::{Parts, Shown};
 use super::read_set::Look;
-use crate::leaseholder::commit::{as_concurrent_update, concurrent_update};
+use crate::leaseholder::commit::{as_concurrent_update, concurrent_update_by};
 use crate::leaseholder::read::{CHUNK_ROWS, Row};
 use crate::leaseholder::refresh::READ_WRITE;
 use crate::leaseholder::slot::KeyHash;
@@ -184,7 +184,7 @@ impl Txn {
                 self.take_drawn(found.read_ts)?;
             }
             if found.newer {
-                Box::pin(self.move_snapshot_past(key, found.ts)).await?;
+                Box::pin(self.move_snapshot_past(key, found.ts, found.writer)).await?;
                 assert!(found.ts <= self.read_ts, "the snapshot has moved to it");
             }
             if found.is_noted {
@@ -203,8 +203,13 @@ impl Txn {
         Ok(value)
     }
 
-    /// A locked key has a version newer than the snapshot, of `ts`; zero: it is a deletion that is forgotten.
-    pub(super) async fn move_snapshot_past(&mut self, key: &[u8], ts: Timestamp) -> Result<(), TxnError> {
+    /// A locked key has a version newer than the snapshot, of `ts`; zero: it is a deletion that is forgotten. `writer`: whose.
+    async fn move_snapshot_past(
+        &mut self,
+        key: &[u8],
+        ts: Timestamp,
+        writer: Option<u64>,
+    ) -> Result<(), TxnError> {
         match self.options.isolation {
             Isolation::Serializable if !self.options.is_strict => {
                 let moved = self.move_snapshot((!ts.is_zero()).then_some(ts)).await;
@@ -218,13 +223,7 @@ impl Txn {
                 self.wants_snapshot = true;
                 self.snapshot().await.map(|_| ())
             }
-            _ => {
-                let conflict = concurrent_update(key);
-                Err(self
-                    .participant
-                    .here()
-                    .map_or(conflict.clone(), |here| here.leaseholder.told_who(conflict)))
-            }
+            _ => Err(concurrent_update_by(key, writer)),
         }
     }
 

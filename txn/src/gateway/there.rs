@@ -455,13 +455,13 @@ impl There {
             self.lock(asking, locks, &key, strength, Some(LockingRead { at, may_move: false })).await?;
         }
         let (_, read_ts, locked) = self.locked.take().ok_or_else(malformed)?;
-        let Locked { value, ts, newer, is_own, .. } = locked;
+        let Locked { value, ts, newer, is_own, writer, .. } = locked;
         out.clear();
         out.extend_from_slice(value.as_deref().unwrap_or_default());
         // The leaseholder knows what was seen; here it only matters that something was.
         let (ts, stamp) = (Timestamp(ts), Stamp(0));
         let exists = value.is_some();
-        Ok(LockedPoint { ts, exists, stamp, newer, is_own, read_ts, is_noted: !newer })
+        Ok(LockedPoint { ts, exists, stamp, newer, writer, is_own, read_ts, is_noted: !newer })
     }
 
     pub(super) async fn lock_some(

@@ -35,7 +35,6 @@ use super::latch::{HashedKey, LatchGuard, LatchSet};
 use super::lock::{Patience, TakenLock};
 use super::lock_table::Requester;
 use super::propose::no_timestamp;
-use super::refresh::changed;
 use super::slot::{KeyHash, Stamp};
 use super::{Leaseholder, Own};
 use crate::gateway::buffer::Values;
@@ -489,7 +488,16 @@ fn position(writes: &[KeyWrite], key: &[u8]) -> Option<usize> {
 
 /// Another transaction has changed what this one locked or wants to change.
 pub fn concurrent_update(key: &[u8]) -> TxnError {
-    as_concurrent_update(changed(key))
+    concurrent_update_by(key, None)
+}
+
+/// The same, where it may be known by which SQL session.
+pub fn concurrent_update_by(key: &[u8], other_session: Option<u64>) -> TxnError {
+    TxnError::Retry {
+        reason: CONCURRENT_UPDATE.into(),
+        key: Some(Bytes::copy_from_slice(key)),
+        other_session,
+    }
 }
 
 /// A conflict over a key that the transaction itself wants to change.

@@ -29,7 +29,8 @@ impl Committers {
         }
     }
 
-    fn find(&self, ts: Timestamp) -> Option<u64> {
+    /// The session that has committed at `ts`, if that is still known.
+    pub fn find(&self, ts: Timestamp) -> Option<u64> {
         let (known, session) = self.0.lock()[place(ts)];
         (known == ts && session != 0).then_some(session)
     }

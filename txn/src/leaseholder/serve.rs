@@ -634,7 +634,8 @@ impl Leaseholder {
             locks.saw(&key, hash, seen, value.as_ref());
         }
         let (ts, read_ts) = (found.ts.0, read_ts.0);
-        Ok(Outcome::Locked(Locked { value, ts, newer: found.newer, is_own: false, read_ts }))
+        let writer = if found.newer { self.committers.find(found.ts) } else { None };
+        Ok(Outcome::Locked(Locked { value, ts, newer: found.newer, is_own: false, read_ts, writer }))
     }
 
     async fn take_some(&self, step: StepUnderWay<'_>, some: wire::LockSome) -> Result<Outcome, TxnError> {

@@ -1126,6 +1126,9 @@ pub struct Locked {
     /// The snapshot.
     #[prost(fixed64, tag = "5")]
     pub read_ts: u64,
+    /// The SQL session that has written it, where it is newer and that is known.
+    #[prost(uint64, optional, tag = "6")]
+    pub writer: Option<u64>,
 }
 
 /// Keys that were locked.
