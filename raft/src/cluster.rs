@@ -53,6 +53,8 @@ pub(crate) struct Cluster {
     sync_began: AtomicU64,
     /// Monotonic time at which something that was gathered is to be sent ([`crate::quorum`]).
     gathers_until: AtomicU64,
+    /// The second of monotonic time in which the log was last told of a clock that is ahead.
+    warned_in: AtomicU64,
     tick_waits: AtomicBool,
     /// The last tick has found nothing to do, nor to wait for.
     is_quiet: AtomicBool,
@@ -74,6 +76,7 @@ impl Cluster {
             heard_by: AtomicU64::new(u64::MAX),
             sync_began: AtomicU64::new(0),
             gathers_until: AtomicU64::new(u64::MAX),
+            warned_in: AtomicU64::new(u64::MAX),
             tick_waits: AtomicBool::new(false),
             is_quiet: AtomicBool::new(false),
             is_for_all: AtomicBool::new(false),
@@ -444,7 +447,11 @@ impl Inner {
         let wall = Timestamp::from_micros(self.env.clock.wall_micros());
         let limit = wall.add_micros(self.config.liveness.max_offset_micros);
         if seen > limit {
-            tracing::warn!(%seen, %limit, "a node's clock is further ahead than clocks may be");
+            // Each of that node's messages shows it.
+            let second = self.env.clock.monotonic_nanos() / 1_000_000_000;
+            if self.cluster.warned_in.swap(second, Ordering::Relaxed) != second {
+                tracing::warn!(%seen, %limit, "a node's clock is further ahead than clocks may be");
+            }
             return false;
         }
         self.hlc.observe(seen);
