@@ -232,8 +232,8 @@ impl Db {
         self.patiently(cancel, relocate).await
     }
 
-    /// Whether a lease that this node has should stay for now, unless it has to go. Transactions of its own gateway end with it, so it waits
-    /// for those that are not short, and for any with intents. It takes a tenth of a second to say.
+    /// Whether a lease that this node has should stay for now, unless it has to go. Transactions of its own gateway may end with it, also where they were made
+    /// lasting, by a scan or by many locks. So it waits for those that are not short, and for any with intents. It takes a tenth of a second to say.
     pub async fn needs_lease(&self, captain: RangeId) -> bool {
         let Some(leaseholder) = self.crew(captain).leaseholder() else { return false };
         leaseholder.has_lasting_locks(SHORT, Some(self.node)).await
@@ -335,11 +335,13 @@ impl Leaseholder {
         }
     }
 
-    /// Whether some transaction has intents; or has locks now and after a `moment`, and is of the `gateway`, if one is named.
-    pub(crate) async fn has_lasting_locks(&self, moment: Duration, gateway: Option<NodeId>) -> bool {
+    /// Whether some transaction has intents; or has locks now and after a `moment`, and has called it from this `node`, if that is named.
+    pub(crate) async fn has_lasting_locks(&self, moment: Duration, node: Option<NodeId>) -> bool {
         let owners = || -> BTreeSet<_> {
+            let sessions = node.map(|node| self.gateways.owners(node)).unwrap_or_default();
             let all = self.locks.list().into_iter().map(|lock| lock.who);
-            all.filter(|who| gateway.is_none_or(|node| who.node == node)).map(|who| who.owner).collect()
+            let owners = all.filter(|who| node.is_none_or(|node| who.node == node)).map(|who| who.owner);
+            owners.filter(|owner| !sessions.contains(owner)).collect()
         };
         let before = owners();
         self.store.env().runtime.sleep(moment).await;

@@ -371,15 +371,19 @@ impl Txn {
             Some(here) => here.leaseholder.is_over(),
             None => self.captain == FIRST_RANGE && self.db.has_lease(),
         };
-        let has_begun = self.pin.is_some()
-            || self.has_writes()
-            || self.locks.iter().next().is_some()
-            || !self.aside.is_empty()
-            || self.participant.has_begun();
-        if is_elsewhere && !has_begun {
+        if is_elsewhere && !self.has_begun() {
             self.captain = FIRST_RANGE;
             self.participant = Participant::new(&self.db, &self.options);
         }
+    }
+
+    /// Whether it has read, locked or written anything.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.pin.is_some()
+            || self.has_writes()
+            || self.locks.iter().next().is_some()
+            || !self.aside.is_empty()
+            || self.participant.has_begun()
     }
 
     /// What other gateways have committed into the watched span, as the leaseholder said with its last answer to

@@ -14,12 +14,17 @@ use cairn_sql::types::{Datum, TextContext, Type, text_of};
 use crate::client::{Answer, Client, Failure, Op};
 use crate::sql_text;
 
+/// Behind one of so many queries the session is told that its client pauses.
+const PAUSE_EVERY: u32 = 7;
+
 /// A connection.
 pub struct SqlClient {
     session: Session,
     runtime: Arc<dyn Runtime>,
     /// In a transaction in the past: there may be no tables yet.
     in_past: bool,
+    /// Counts its queries, from its process id on.
+    queries: u32,
 }
 
 impl SqlClient {
@@ -30,7 +35,7 @@ impl SqlClient {
         let mut session = Session::new(node, id, client)?;
         session.will_settle();
         let runtime = Arc::clone(&node.db().store().env().runtime);
-        Ok(SqlClient { session, runtime, in_past: false })
+        Ok(SqlClient { session, runtime, in_past: false, queries: id })
     }
 
     /// Runs a string of statements.
@@ -40,6 +45,10 @@ impl SqlClient {
         // Others go on meanwhile, as if they had the answer.
         self.runtime.yield_now().await;
         self.session.settle().await;
+        self.queries = self.queries.wrapping_add(1);
+        if self.queries.is_multiple_of(PAUSE_EVERY) {
+            self.session.heed_pause().await;
+        }
         Ok(answers.messages)
     }
 

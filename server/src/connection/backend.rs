@@ -37,6 +37,12 @@ pub trait Backend: Send + 'static {
     fn settle(&mut self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
+    fn heeds_pauses(&self) -> bool {
+        false
+    }
+    fn heed_pause(&mut self) -> impl Future<Output = bool> + Send {
+        std::future::ready(true)
+    }
     fn status(&self) -> TransactionStatus;
     fn idle_timeout(&self) -> Option<Duration>;
     fn statement_timeout(&self) -> Option<Duration>;
@@ -118,6 +124,14 @@ impl Backend for Session {
 
     async fn settle(&mut self) {
         Session::settle(self).await;
+    }
+
+    fn heeds_pauses(&self) -> bool {
+        Session::heeds_pauses(self)
+    }
+
+    async fn heed_pause(&mut self) -> bool {
+        Session::heed_pause(self).await
     }
 
     fn status(&self) -> TransactionStatus {

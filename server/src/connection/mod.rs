@@ -17,6 +17,7 @@ mod frontend;
 pub mod gate;
 pub mod listener;
 mod output;
+mod pause;
 mod reader;
 pub mod registry;
 mod scram;
@@ -27,7 +28,7 @@ mod watch;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use cairn_sql::session::{Outcome, ResultSink, TransactionStatus};
@@ -39,6 +40,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use backend::Backend;
 use frontend::{Bind, Call, Frame, Message, Target};
 use output::Output;
+use pause::Pauses;
 pub use reader::Budget;
 use reader::{End, Incoming, Reader};
 use registry::{Handle, Phase};
@@ -88,6 +90,7 @@ struct Connection<B, R, W> {
     handle: Arc<Handle>,
     cancel: CancelToken,
     pace: Arc<Pace>,
+    pauses: Pauses,
     /// After an error in the extended protocol everything is skipped up to Sync.
     skipping: bool,
     /// Extended messages since the last Sync.
@@ -118,6 +121,7 @@ where
             handle,
             cancel,
             pace,
+            pauses: Pauses::default(),
             skipping: false,
             pipeline: false,
             statement: Bytes::new(),
@@ -489,7 +493,7 @@ where
 
     /// The next message. `None`: the client, which is idle, is to be told of notifications first.
     async fn next(&mut self, waiting: Waiting) -> Result<Option<Incoming>, Ending> {
-        let Connection { session, reader, handle, cancel, .. } = self;
+        let Connection { session, reader, handle, cancel, pauses, .. } = self;
         let idle = match waiting {
             Waiting::Ready => session.idle_timeout(),
             Waiting::Pipeline | Waiting::Copy => None,
@@ -497,7 +501,8 @@ where
         let mut idle = pin!(idle.map(sleep));
         let mut canceled = pin!((waiting == Waiting::Copy).then(|| cancel.canceled()));
         let in_transaction = session.status() != TransactionStatus::Idle;
-        poll_fn(|cx| {
+        let heeds_pauses = waiting == Waiting::Ready && in_transaction && session.heeds_pauses();
+        let mut poll = |cx: &mut Context<'_>, pauses: &mut Pauses| {
             let phase = handle.phase();
             loop {
                 match phase {
@@ -508,7 +513,10 @@ where
                     }
                 }
                 match reader.take() {
-                    Ok(Some(incoming)) => return Poll::Ready(Ok(Some(incoming))),
+                    Ok(Some(incoming)) => {
+                        pauses.begin_anew();
+                        return Poll::Ready(Ok(Some(incoming)));
+                    }
                     Ok(None) => {}
                     Err(violation) => return Poll::Ready(Err(Ending::Fatal(violation))),
                 }
@@ -539,13 +547,24 @@ where
             {
                 return Poll::Ready(Err(Ending::Fatal(idle_timeout(in_transaction))));
             }
+            if heeds_pauses && pauses.poll_pause(cx).is_ready() {
+                return Poll::Ready(Ok(None));
+            }
             // The phase may have changed between the look at it and the registration.
             if handle.phase() != phase {
                 cx.waker().wake_by_ref();
             }
             Poll::Pending
-        })
-        .await
+        };
+        loop {
+            match poll_fn(|cx| poll(cx, pauses)).await {
+                Ok(None) if heeds_pauses => {}
+                next => return next,
+            }
+            if !Box::pin(session.heed_pause()).await {
+                pauses.begin_anew();
+            }
+        }
     }
 }
 

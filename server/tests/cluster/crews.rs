@@ -214,9 +214,44 @@ async fn leases_go_where_they_are_told_and_leave_nodes_that_end() {
     tellers.end(&cluster.nodes[1]).await;
 }
 
-/// It would end with the lease. One of another node outlives that, and is not waited for.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_goes_for_balance_only_when_an_open_transaction_of_its_own_node_is_through() {
+async fn a_transaction_whose_client_pauses_outlives_the_leases_of_its_own_node() {
+    let root = tempfile::tempdir().unwrap();
+    let cluster = cluster_of(root.path(), &["z=a", "z=b", "z=c"]);
+    let client = open_bank(&cluster.nodes[1]).await;
+    let (catalog, ..) = ranges(&client, "accounts").await[0];
+    let own = cluster.nodes[0].connect().await;
+    for sql in [
+        "BEGIN; SELECT pg_advisory_xact_lock(1)",
+        "UPDATE accounts SET balance = balance + 7 WHERE id IN (5, 15)",
+        "INSERT INTO transfers SELECT g, 5 FROM generate_series(1, 20000) g",
+    ] {
+        own.batch_execute(sql).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    // Where the machine stands still a new leaseholder may not wait long enough to hear of it.
+    let has_stood = || {
+        let signs = ["supported no more", "has not told of its transactions in time", "has fallen silent"];
+        cluster.nodes.iter().any(|node| signs.iter().any(|sign| node.log().contains(sign)))
+    };
+    for node in [2, 3] {
+        client.batch_execute(&format!("ALTER RANGE {catalog} RELOCATE LEASE TO {node}")).await.unwrap();
+        let is_free = number(&client, "SELECT pg_try_advisory_xact_lock(1)::int::int8").await == 1;
+        let locked = state(&client, "SELECT FROM accounts WHERE id = 5 FOR UPDATE NOWAIT").await;
+        assert!(!is_free && locked == "55P03" || has_stood(), "{is_free} {locked}");
+        // Its gateway has to hear that this leaseholder has taken it up.
+        tokio::time::sleep(Duration::from_millis(600)).await;
+    }
+    match own.batch_execute("UPDATE accounts SET balance = balance - 14 WHERE id = 6; COMMIT").await {
+        Ok(()) => assert_eq!(number(&client, "SELECT count(*) FROM transfers").await, 20_000),
+        Err(error) => assert!(has_stood(), "{error:?}"),
+    }
+    assert_eq!(number(&client, "SELECT sum(balance) FROM accounts").await, 3_000);
+}
+
+/// It would end with the lease, as its client never pauses. One of another node outlives that, and is not waited for.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_goes_for_balance_only_when_a_busy_transaction_of_its_own_node_is_through() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = Cluster { nodes: Vec::new() };
     for number in 0..3 {
@@ -230,12 +265,15 @@ async fn a_lease_goes_for_balance_only_when_an_open_transaction_of_its_own_node_
     let (crew, ..) = ranges(&client, "accounts").await[1];
     client.batch_execute(&format!("ALTER RANGE {crew} RELOCATE LEASE TO 1")).await.unwrap();
     let (own, other) = (cluster.nodes[0].connect().await, cluster.nodes[2].connect().await);
-    own.batch_execute("BEGIN; UPDATE accounts SET balance = 1 WHERE id = 15").await.unwrap();
+    // Nor is what a session keeps beside its transactions.
+    let keeps = cluster.nodes[0].connect().await;
+    keeps.batch_execute("CREATE TEMP TABLE kept (a int); SELECT pg_advisory_lock(1)").await.unwrap();
     other.batch_execute("BEGIN; UPDATE accounts SET balance = 1 WHERE id = 16").await.unwrap();
+    own.batch_execute("BEGIN; UPDATE accounts SET balance = 1 WHERE id = 15").await.unwrap();
     // Where the machine stands still for half a second leases go by election, and wait for nobody.
     let has_stood = || cluster.nodes.iter().any(|node| node.log().contains("supported no more"));
     // A lease rests for 20 s, and is looked at every third second.
-    tokio::time::sleep(Duration::from_secs(26)).await;
+    assert!(state(&own, "SELECT pg_sleep(26)").await.is_empty() || has_stood());
     assert!(state(&own, "COMMIT").await.is_empty() || has_stood());
     let begun = Instant::now();
     while holders(&client).await != [1, 2, 3] && !has_stood() {

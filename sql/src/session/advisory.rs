@@ -174,6 +174,12 @@ impl Advisory {
         kept.map_err(SqlError::from)
     }
 
+    /// [`Txn::make_lasting`], for locks of which the first was one of a transaction.
+    pub async fn make_lasting(&mut self) -> bool {
+        let Some(keeper) = &mut self.keeper else { return true };
+        keeper.make_lasting().await
+    }
+
     /// All that the session holds itself goes with the running statement.
     pub fn unlock_all(&mut self) {
         self.wanted.by_session.clear();

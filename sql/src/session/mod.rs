@@ -450,6 +450,19 @@ impl Session {
         }
     }
 
+    /// Whether a transaction is open that might end with a lease, so that [`Session::heed_pause`] may have something to do.
+    pub fn heeds_pauses(&self) -> bool {
+        self.txn.is_some() && !self.node.db().store().is_alone()
+    }
+
+    /// The client takes its time between two messages: its transaction is to outlive this node's leases, too ([`cairn_txn::Txn::make_lasting`]).
+    /// False: it is to be told again while the pause goes on.
+    pub async fn heed_pause(&mut self) -> bool {
+        let Some(open) = &mut self.txn else { return true };
+        let is_done = open.txn.make_lasting().await;
+        (!self.has_advisory || self.advisory.lock().await.make_lasting().await) && is_done
+    }
+
     /// `statement_timeout`.
     pub fn statement_timeout(&self) -> Option<Duration> {
         self.settings.timeout("statement_timeout")

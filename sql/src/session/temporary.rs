@@ -23,7 +23,7 @@ pub(super) struct Keeper {
 impl Keeper {
     async fn new(node: &Arc<SqlNode>, session: u32, owner: Oid) -> Result<Keeper> {
         let mark = node.begin_building(owner);
-        let options = TxnOptions { session: session.into(), ..TxnOptions::default() };
+        let options = TxnOptions { session: session.into(), is_lasting: true, ..TxnOptions::default() };
         let mut txn = node.db().begin(options);
         txn.lock(&object_lock(owner), IN_USE).await?;
         Ok(Keeper { owner, txn, _mark: mark })

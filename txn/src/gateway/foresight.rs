@@ -27,8 +27,10 @@ impl Txn {
             return Ok(());
         }
         // Only there all is at hand.
-        let Some(here) = self.participant.here().filter(|_| !self.db.is_apart()) else { return Ok(()) };
-        let (leaseholder, after) = (&here.leaseholder, self.read_ts);
+        let Some(leaseholder) = self.leaseholder_at_hand().filter(|_| !self.db.is_apart()) else {
+            return Ok(());
+        };
+        let after = self.read_ts;
         let mut upto = after;
         for (key, entry) in self.buffer.iter() {
             upto = upto.max(leaseholder.cache.max_read(key, entry.hash, after));
@@ -36,9 +38,13 @@ impl Txn {
         if upto == after {
             return Ok(());
         }
+        let leaseholder = leaseholder.into_owned();
         self.foreseen += 1;
         for reads in [&self.earlier_reads, &self.reads] {
-            Box::pin(leaseholder.check_unchanged(reads, (after, upto), &self.options.cancel)).await?;
+            match Box::pin(leaseholder.check_unchanged(reads, (after, upto), &self.options.cancel)).await {
+                Err(_) if self.outlives(&leaseholder) => return Ok(()),
+                checked => checked?,
+            }
         }
         Ok(())
     }
@@ -48,11 +54,14 @@ impl Txn {
         if !self.has_writes() || !self.remembers_reads() || self.wants_snapshot {
             return Ok(());
         }
-        let Some(here) = self.participant.here().filter(|_| !self.db.is_apart()) else { return Ok(()) };
+        let Some(leaseholder) = self.leaseholder_at_hand().filter(|_| !self.db.is_apart()) else {
+            return Ok(());
+        };
         let (after, now) = (self.read_ts, self.db.now().await?);
         for reads in [&self.earlier_reads, &self.reads] {
-            match here.leaseholder.check_unchanged(reads, (after, now), &self.options.cancel).await {
+            match leaseholder.check_unchanged(reads, (after, now), &self.options.cancel).await {
                 Err(TxnError::Retry { .. }) => return Ok(()),
+                Err(_) if self.outlives(&leaseholder) => return Ok(()),
                 checked => checked?,
             }
         }

@@ -252,6 +252,17 @@ impl HeldLocks {
         self.locks.iter()
     }
 
+    /// The same locks as a leaseholder keeps them for a session: it knows of no savepoints.
+    pub fn of_session(&self) -> HeldLocks {
+        let mut copy = HeldLocks::default();
+        for HeldLock { key, hash, taken, seen } in &self.locks {
+            let taken = taken.iter().map(|(strength, _)| (*strength, 0)).collect();
+            let seen = seen.as_ref().map(|seen| Seen { version: None, ..*seen });
+            copy.add(HeldLock { key: key.clone(), hash: *hash, taken, seen });
+        }
+        copy
+    }
+
     /// Takes all locks out.
     pub fn take(&mut self) -> Vec<HeldLock> {
         self.index.clear();

@@ -64,6 +64,11 @@ impl Here {
         }
     }
 
+    /// The transaction in the lock table.
+    pub(super) fn who(&self) -> Requester {
+        self.who
+    }
+
     /// The transaction's intents, if it has any.
     pub(crate) fn holder(&self) -> Option<&Arc<IntentHolder>> {
         self.holder.as_ref()

@@ -16,6 +16,7 @@
 //! - [`rest`]: what a commit leaves to do behind its answer
 //! - [`turns`]: who reads a row that its client will write back
 //! - [`open_sessions`]: what the next leaseholder will have to know
+//! - [`lasting`]: how a transaction of the leaseholder's own node comes among those
 
 pub mod buffer;
 pub(crate) mod catalog;
@@ -25,6 +26,7 @@ mod foresight;
 pub mod held_locks;
 mod here;
 pub mod intents;
+mod lasting;
 pub mod open_sessions;
 pub(crate) mod over_crews;
 pub(crate) mod participant;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::held_locks::HeldLocks;
 use crate::leaseholder::tenure::SILENCE;
 use crate::strength::Strengths;
 use crate::wire::{
@@ -154,6 +155,12 @@ pub fn leaves_session(txn: TxnRef, is_commit: bool) -> bool {
     is_commit && txn.step > 1
 }
 
+/// Whether a session can outlive a lease with so many locks.
+pub fn can_remember(held: &HeldLocks) -> bool {
+    let bytes = held.iter().map(|lock| lock.strengths().each().count() * (lock.key.len() + OVERHEAD));
+    bytes.sum::<usize>() <= MOST_BYTES
+}
+
 impl Default for OpenSessions {
     fn default() -> OpenSessions {
         OpenSessions { next: 1, open: BTreeMap::new(), fence: 0, answered: (0, 0) }
@@ -179,6 +186,33 @@ impl OpenSessions {
         };
         self.open.insert(number, open);
         number
+    }
+
+    /// Numbers a transaction of `gateway` that has locks, and intents if it is named as `laid`, as if by a first step that was answered under `lease`.
+    /// They are such as one [`can_remember`]. `None`: a later lease was told of sessions.
+    pub fn has_already(
+        &mut self,
+        (gateway, txn): (Gateway, TxnRef),
+        lease: u64,
+        held: &HeldLocks,
+        laid: Option<Identity>,
+    ) -> Option<TxnRef> {
+        let (mut locks, mut bytes) = (Vec::new(), 0);
+        for lock in held.iter() {
+            let seen = lock.seen.as_ref().map(|seen| seen.ts.0);
+            for strength in lock.strengths().each() {
+                bytes += lock.key.len() + OVERHEAD;
+                locks.push(OpenLock { key: lock.key.clone(), strength: strength.number(), seen });
+            }
+        }
+        if lease < self.fence {
+            return None;
+        }
+        let number = self.begin(gateway, txn);
+        let open = self.open.get_mut(&number)?;
+        (open.txn.step, open.sent, open.lease) = (1, 1, lease);
+        (open.locks, open.bytes, open.laid) = (locks, bytes, laid);
+        Some(open.txn)
     }
 
     /// A request that was sent at `sent_nanos` was answered under `lease`.

@@ -16,6 +16,7 @@ use prost::Message;
 use tokio::sync::{Notify, oneshot};
 
 use super::follower::{self, Near};
+use super::held_locks::HeldLocks;
 use super::open_sessions::{OpenSessions, SentStep, leaves_session};
 use crate::crews::Duty;
 use crate::errands::Errands;
@@ -26,7 +27,7 @@ use crate::leaseholder::propose::{GRACE, given_up, no_timestamp};
 use crate::leaseholder::watched::Watch;
 use crate::wire::convert::malformed;
 use crate::wire::{
-    Announce, Answer, Body, CallError, Cancel, Chunk, Draw, End, FindCommit, Gateway, LoadEntries,
+    Announce, Answer, Body, CallError, Cancel, Chunk, Draw, End, FindCommit, Gateway, Identity, LoadEntries,
     MAX_MESSAGE_BYTES, NodeId, NotLeaseholder, Objects, Outcome, Remote, Request, Rows, Span, Tell, Told,
     TxnRef, WIRE_VERSION, WatchRef,
 };
@@ -643,7 +644,20 @@ impl RemoteLeaseholder {
         sessions.settle(step, reply.lease, &reply.outcome)
     }
 
+    /// What this gateway announces now, for a leaseholder on its own node.
+    pub(super) fn announcement(&self) -> Request {
+        let mut request = request_of(None, Body::Announce(Announce {}));
+        self.announce_with(&mut request, self.gateway());
+        request
+    }
+
     fn encode(&self, request: &mut Request, gateway: Gateway) -> Bytes {
+        self.announce_with(request, gateway);
+        request.encode_to_vec().into()
+    }
+
+    /// Fills in what each request says of its gateway.
+    fn announce_with(&self, request: &mut Request, gateway: Gateway) {
         request.version = WIRE_VERSION;
         request.range = self.captain;
         request.gateway = gateway;
@@ -655,7 +669,6 @@ impl RemoteLeaseholder {
         if !matches!(request.body, Some(Body::Tell(_))) {
             *self.announced.lock() = (request.oldest_read, request.oldest_txn);
         }
-        request.encode_to_vec().into()
     }
 
     fn take(&self, node: NodeId, answer: &Bytes) -> Result<Reply, TxnError> {
@@ -786,6 +799,18 @@ impl RemoteSession {
             RemoteSession { link, gateway, txn, is_over: false, is_lost: false, is_stray: false, committed };
         session.set_lock_timeout(lock_timeout);
         session
+    }
+
+    /// It has these locks and intents without having taken a step ([`OpenSessions::has_already`]). Returns what it is known by.
+    pub(super) fn has_already(
+        &mut self,
+        lease: u64,
+        locks: &HeldLocks,
+        laid: Option<Identity>,
+    ) -> Option<(Gateway, TxnRef)> {
+        self.gateway = self.link.gateway();
+        self.txn = self.link.sessions.lock().has_already((self.gateway, self.txn), lease, locks, laid)?;
+        Some((self.gateway, self.txn))
     }
 
     /// Each step carries it.

@@ -4,6 +4,7 @@
 //! between, and where the snapshot moves later, the span was found unchanged up to there: what is read at the old one
 //! is right. What the transaction itself writes meanwhile is younger than the statement that reads, which does not see it.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,9 +15,9 @@ use cairn_kv::version::in_span;
 use super::follower::Near;
 use super::participant::{Participant, Parts};
 use super::remote::RemoteLeaseholder;
-use crate::leaseholder::Leaseholder;
 use crate::leaseholder::live::{LiveTxns, Pin};
 use crate::leaseholder::read::{Chunk, Row};
+use crate::leaseholder::{Leaseholder, Own};
 use crate::{CancelToken, Scan, Txn, TxnError};
 
 /// Reads a span at a transaction's snapshot.
@@ -90,6 +91,21 @@ impl Txn {
                 here.admit_scan(&asking, scan, read_ts).await?;
             }
             return Ok(Some(Source::Here(leaseholder)));
+        }
+        if let Some(leaseholder) = self.leaseholder_at_hand().map(Cow::into_owned)
+            && !self.has_laid(self.captain)
+        {
+            let read_ts = self.snapshot().await?;
+            // Its keys may have been elsewhere then, or be so now, which a request finds out.
+            if read_ts <= leaseholder.since || leaseholder.check_span(&scan.start, &scan.end).is_err() {
+                return Ok(None);
+            }
+            let cancel = &self.options.cancel;
+            return match leaseholder.admit_scan(&scan.start, &scan.end, read_ts, Own::default(), cancel).await
+            {
+                Err(_) if self.outlives(&leaseholder) => Ok(None),
+                admitted => admitted.map(|()| Some(Source::Here(leaseholder))),
+            };
         }
         if self.intents.is_some() || self.wants_snapshot || self.options.as_of.is_some() {
             return Ok(None);

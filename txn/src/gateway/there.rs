@@ -5,8 +5,8 @@
 //! value of a key that was locked to be read.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use super::participant::{
 };
 use super::read_set::ReadSet;
 use super::remote::{Asked, RemoteLeaseholder, RemoteSession, Reply};
+use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::{TxnIdentity, changed_leaseholder};
 use crate::leaseholder::lock::Wanted;
 use crate::leaseholder::read::{CHUNK_ROWS, Row, merge, own_write};
@@ -72,6 +73,8 @@ pub(crate) struct There {
     later: Option<LockedLater>,
     /// A commit over several crews is under way, with all that was read here.
     has_prepared: bool,
+    /// The leaseholder that the transaction has called as functions before, if it has.
+    pub(super) called: Weak<Leaseholder>,
 }
 
 /// Objects that a transaction has not locked yet.
@@ -106,8 +109,29 @@ struct View {
 impl There {
     /// Nothing was asked for yet.
     pub(crate) fn new(link: Arc<RemoteLeaseholder>, options: &TxnOptions) -> There {
+        There::with(RemoteSession::new(link, options.session, options.lock_timeout))
+    }
+
+    /// For a transaction that has `called` as functions the leaseholder which has given `reply` ([`super::lasting`]).
+    pub(super) fn going_on(
+        session: RemoteSession,
+        called: &Arc<Leaseholder>,
+        reply: &Reply,
+        has_intents: bool,
+    ) -> There {
+        let (lease, watch) = (Some(reply.lease), Some(reply.watch));
         There {
-            session: RemoteSession::new(link, options.session, options.lock_timeout),
+            lease,
+            watch,
+            flushes: u64::from(has_intents),
+            called: Arc::downgrade(called),
+            ..There::with(session)
+        }
+    }
+
+    fn with(session: RemoteSession) -> There {
+        There {
+            session,
             lease: Some(0),
             watch: None,
             rows: None,
@@ -118,6 +142,7 @@ impl There {
             flushes: 0,
             later: None,
             has_prepared: false,
+            called: Weak::new(),
         }
     }
 

@@ -42,6 +42,11 @@ impl LiveTxns {
         if ts < inner.gc_threshold { Err(inner.gc_threshold) } else { Ok(inner.insert(ts)) }
     }
 
+    /// Where a pin is.
+    pub fn at(&self, pin: &Pin) -> Timestamp {
+        self.inner.lock().pinned[pin.0]
+    }
+
     /// Moves a pin to a newly drawn timestamp.
     pub fn repin_new(&self, pin: &Pin, draw: impl FnOnce() -> Option<Timestamp>) -> Option<Timestamp> {
         let mut inner = self.inner.lock();

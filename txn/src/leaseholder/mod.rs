@@ -134,7 +134,7 @@ pub struct Leaseholder {
     /// The crew's; none: all.
     keys: Option<Keys>,
     /// When the last of them came from another crew; zero: none has.
-    since: Timestamp,
+    pub(crate) since: Timestamp,
     /// Commits over several crews.
     pub prepared: AllPrepared,
     /// No transaction may begin to lay intents: a range is about to be split apart.

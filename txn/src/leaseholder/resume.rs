@@ -6,7 +6,7 @@
 //! each gateway what sessions it has, and makes them anew. Steps that were under way are sent again as any request
 //! that is not answered, and find their session. Nobody can have taken a lock in between. A gateway that says nothing in time is
 //! not waited for; then its transactions fail with 40001, as do those that have called the old leaseholder as functions.
-//! One that is to last ([`crate::TxnOptions::is_lasting`]) does not: it has a session also at its own node, of which all this is true.
+//! One that is to last ([`crate::TxnOptions::is_lasting`], [`crate::Txn::make_lasting`]) does not: it has a session also at its own node, of which all this is true.
 //!
 //! Why this is safe. A session goes on only if its gateway is certain that it was there, with these locks, until the last
 //! lease ended: it was answered under just that lease, and lately enough that it cannot have been taken for dead, unless the

@@ -174,10 +174,8 @@ impl Leaseholder {
             return Ok(self.not_leaseholder(false));
         }
         *is_heard = true;
-        let nanos = self.store.env().clock.monotonic_nanos();
-        match self.gateways.announce(&request, &self.live, nanos) {
-            Some(over) => self.end_sessions(over),
-            None => return self.answer_to_gone(&request).await,
+        if !self.hear(&request) {
+            return self.answer_to_gone(&request).await;
         }
         let Request { gateway, txn, expected, objects, body: Some(body), .. } = request else {
             return Err(malformed());
@@ -264,6 +262,14 @@ impl Leaseholder {
         }?;
         self.expect(gateway.node, expected)?;
         Ok(looked)
+    }
+
+    /// Takes note of what a request announces; false: its gateway was taken for dead.
+    pub(crate) fn hear(self: &Arc<Leaseholder>, request: &Request) -> bool {
+        let nanos = self.store.env().clock.monotonic_nanos();
+        let Some(over) = self.gateways.announce(request, &self.live, nanos) else { return false };
+        self.end_sessions(over);
+        true
     }
 
     /// To a gateway that was taken for dead, and lives. Its transactions were ended, but a commit may have taken effect

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::intent_holder::IntentHolder;
 use super::live::{LiveTxns, Pin};
-use super::lock_table::Requester;
+use super::lock_table::{Owner, Requester};
 use super::prepared::Prepared;
 use crate::CancelToken;
 use crate::gateway::held_locks::HeldLocks;
@@ -162,6 +162,13 @@ impl Gateways {
         busy.map(|(node, known)| Gateway { node: *node, incarnation: known.incarnation }).collect()
     }
 
+    /// Who in the lock table is a session of the gateway of `node`, and has been one from its beginning or since an earlier lease.
+    pub fn owners(&self, node: u64) -> Vec<Owner> {
+        let known = self.known.lock();
+        let sessions = known.get(&node).into_iter().flat_map(|known| known.sessions.values());
+        sessions.filter(|session| !session.has_called).map(|session| session.who.owner).collect()
+    }
+
     /// [`Gateways::gone`] of one that may not know it yet: what its reads need is kept until it is silent, or comes as another one.
     pub fn expel(&self, gateway: Gateway) -> Vec<Arc<Session>> {
         let mut known = self.known.lock();
@@ -226,7 +233,7 @@ impl Gateways {
         }
     }
 
-    /// A session goes on that was begun under an earlier lease.
+    /// A session goes on that was begun under an earlier lease, or without a first step.
     pub fn resume(&self, gateway: Gateway, txn: TxnRef, session: Arc<Session>) -> Result<(), Over> {
         let mut known = self.known.lock();
         if let Some(entry) = known.get_mut(&gateway.node)
@@ -299,6 +306,8 @@ pub struct Session {
     pub who: Requester,
     /// Its intents, if it has any.
     holder: Mutex<Option<Arc<IntentHolder>>>,
+    /// It has begun by calls of functions.
+    has_called: bool,
     turn: Mutex<Turn>,
     changed: Notify,
 }
@@ -361,6 +370,11 @@ impl Session {
         Session::at(who, step, Kept { locks, is_resumed: true, ..Kept::default() }, holder)
     }
 
+    /// One whose transaction has got `locks` and intents under this lease without it, as if by `step` ([`crate::Txn::make_lasting`]).
+    pub fn begun(who: Requester, step: u64, locks: HeldLocks, holder: Option<Arc<IntentHolder>>) -> Session {
+        Session { has_called: true, ..Session::at(who, step, Kept { locks, ..Kept::default() }, holder) }
+    }
+
     fn at(who: Requester, step: u64, kept: Kept, holder: Option<Arc<IntentHolder>>) -> Session {
         let turn = Turn {
             step,
@@ -371,7 +385,13 @@ impl Session {
             kept: Some(kept),
             has_ended: false,
         };
-        Session { who, holder: Mutex::new(holder), turn: Mutex::new(turn), changed: Notify::new() }
+        Session {
+            who,
+            holder: Mutex::new(holder),
+            has_called: false,
+            turn: Mutex::new(turn),
+            changed: Notify::new(),
+        }
     }
 
     /// Begins a step, or finds out what became of it. A step under way that it overtakes is canceled. `follows`: the last

@@ -187,6 +187,163 @@ fn a_transaction_that_takes_no_step_outlives_many_leases() {
     }
 }
 
+/// With all that it has got by calls of functions: locks of each kind, what it has seen and read, intents and blocks.
+#[test]
+fn a_transaction_that_is_made_lasting_outlives_the_leases_of_its_own_node() {
+    let levels = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
+    for (seed, isolation) in (0..12).flat_map(|seed| levels.map(|level| (seed, level))) {
+        let (has_intents, moves) = (seed % 2 == 0, seed / 2 % 4);
+        let cluster = Cluster::new(seed, with_rows());
+        cluster.run(async {
+            let mut leader = cluster.up().await;
+            let db = cluster.db(leader).expect("it runs");
+            let other = cluster.db((leader + 1) % NODES).expect("it runs");
+            put_again(&db, "b", "1").await.expect("put");
+            let mut txn = db.begin(options(isolation));
+            txn.lock(b"x", LockStrength::Share).await.expect("free");
+            txn.lock(b"y", LockStrength::Exclusive).await.expect("free");
+            assert_eq!(txn.get_for_update(b"a").await.expect("free"), None);
+            assert_eq!(txn.get(b"c").await.expect("get"), None);
+            txn.put(bytes("a"), bytes("1")).await.expect("put");
+            if has_intents {
+                let rows = (0..100).map(|at| (bytes(&format!("table{at:03}")), bytes("1")));
+                txn.insert_new(rows.collect()).await.expect("new");
+            }
+            assert_eq!(txn.get_for_update(b"b").await.expect("free"), Some(bytes("1")));
+            let savepoint = txn.savepoint();
+            assert_eq!(txn.get_for_update(b"d").await.expect("free"), None);
+            let is_free = async |key: &[u8], strength| {
+                let mut rival = other.begin(options(Isolation::ReadCommitted));
+                let is_free = rival.try_lock(key, strength).await.expect("asked");
+                rival.rollback().await;
+                is_free
+            };
+            let waits = async {
+                let mut waiter = other.begin(options(Isolation::ReadCommitted));
+                let found = waiter.get_for_update(b"b").await.expect("granted");
+                waiter.rollback().await;
+                found
+            };
+            let goes_on = async {
+                cluster.sleep_ms(50).await;
+                txn.make_lasting().await;
+                for pause in [0, 3_000, 50].into_iter().take(moves as usize) {
+                    cluster.sleep_ms(pause).await;
+                    leader = move_lease(&cluster, leader).await;
+                }
+                assert!(is_free(b"x", LockStrength::Share).await, "seed {seed}");
+                for key in [b"x", b"y", b"a", b"d"] {
+                    assert!(!is_free(key, LockStrength::Exclusive).await, "seed {seed}: {key:?}");
+                }
+                txn.rollback_to(savepoint).await.expect("it goes on");
+                assert!(is_free(b"d", LockStrength::Exclusive).await, "seed {seed}");
+                txn.begin_statement().await.expect("begins");
+                assert_eq!(txn.get(b"a").await.expect("it is its own"), Some(bytes("1")));
+                assert_eq!(txn.get(b"table050").await.expect("get").is_some(), has_intents);
+                txn.put(bytes("b"), bytes("2")).await.expect("put");
+                txn.commit().await.expect("it goes on");
+            };
+            let (found, ()) = futures_util::join!(waits, goes_on);
+            assert_eq!(found, Some(bytes("2")), "seed {seed}: its lock was kept");
+            assert_eq!(get(&other, "a").await.expect("get"), Some(bytes("1")), "seed {seed}");
+            assert_eq!(get(&other, "table099").await.expect("get").is_some(), has_intents, "seed {seed}");
+            cluster.sleep_ms(5_000).await;
+            assert_nothing_is_left(&*cluster.machines[leader].engine, &cluster.db(leader).expect("it runs"));
+        });
+    }
+}
+
+/// Its snapshot stays readable, under this lease and the next, and what it has read still has to hold when it commits.
+#[test]
+fn a_transaction_that_is_made_lasting_keeps_its_snapshot_and_its_reads() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let db = cluster.db(leader).expect("it runs");
+        // Nothing is collected at the beginning of a lease.
+        cluster.sleep_ms(4_000).await;
+        put_again(&db, "a", "1").await.expect("put");
+        let mut txn = db.begin(TxnOptions::default());
+        assert_eq!(txn.get(b"b").await.expect("get"), None);
+        put_again(&db, "a", "2").await.expect("put");
+        txn.make_lasting().await;
+        db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
+        let next = cluster.db(move_lease(&cluster, leader).await).expect("it runs");
+        assert_eq!(get(&next, "c").await.expect("get"), None);
+        put_again(&next, "b", "1").await.expect("put");
+        cluster.sleep_ms(4_000).await;
+        next.collect_all_garbage(&CancelToken::default()).await.expect("collect");
+        assert_eq!(txn.get(b"a").await.expect("get"), Some(bytes("1")));
+        txn.put(bytes("c"), bytes("1")).await.expect("put");
+        let committed = txn.commit().await;
+        assert!(matches!(committed, Err(TxnError::Retry { key: Some(_), .. })), "{committed:?}");
+    });
+}
+
+#[test]
+fn a_transaction_that_is_made_lasting_still_reads_beside_itself_and_foresees() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let db = cluster.db(cluster.up().await).expect("it runs");
+        let (mut one, mut other) = (db.begin(TxnOptions::default()), db.begin(TxnOptions::default()));
+        assert_eq!(one.get(b"a").await.expect("get"), None);
+        assert!(one.make_lasting().await);
+        let scan = Scan { start: bytes("m"), end: bytes("n"), reverse: false };
+        assert!(one.read_apart(&scan).await.expect("admitted").is_some());
+        other.put(bytes("m1"), bytes("1")).await.expect("put");
+        other.commit().await.expect("commit");
+        assert_eq!(get(&db, "b").await.expect("get"), None);
+        one.put(bytes("b"), bytes("1")).await.expect("put");
+        let foreseen = one.foresee().await;
+        assert!(matches!(foreseen, Err(TxnError::Retry { .. })), "{foreseen:?}");
+    });
+}
+
+/// It goes on as it was, and keeps its locks.
+#[test]
+fn a_transaction_with_more_locks_than_a_session_keeps_is_not_made_lasting() {
+    let cluster = Cluster::new(1, with_rows());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        let db = cluster.db(leader).expect("it runs");
+        let mut txn = db.begin(TxnOptions::default());
+        for row in 0..200 {
+            txn.get_for_update(format!("{row:01000}").as_bytes()).await.expect("free");
+        }
+        assert!(txn.make_lasting().await, "another try would not help");
+        assert!(!txn.locks_later(), "it is not asked by messages");
+        txn.put(bytes("a"), bytes("1")).await.expect("put");
+        txn.commit().await.expect("commit");
+        assert_nothing_is_left(&*cluster.machines[leader].engine, &db);
+    });
+}
+
+/// Others may have had its locks since, whether its node has heard of that or not.
+#[test]
+fn a_transaction_is_not_made_lasting_behind_its_lease() {
+    for is_cut_off in [false, true] {
+        let cluster = Cluster::new(1, DbConfig::default());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let mut txn = cluster.db(leader).expect("it runs").begin(options(Isolation::ReadCommitted));
+            txn.lock(b"x", LockStrength::Exclusive).await.expect("free");
+            if is_cut_off {
+                cluster.isolate(leader);
+                cluster.sleep_ms(1_000).await;
+            } else {
+                move_lease(&cluster, leader).await;
+            }
+            let began = cluster.now_ms();
+            txn.make_lasting().await;
+            assert_eq!(cluster.now_ms(), began, "nothing is waited for");
+            cluster.network.heal();
+            cluster.sleep_ms(1_000).await;
+            let kept = txn.keep_locks().await;
+            assert!(matches!(kept, Err(TxnError::Retry { .. })), "{kept:?}");
+        });
+    }
+}
+
 /// Its gateway has told of it, and is answered under that lease.
 #[test]
 fn a_transaction_that_one_leaseholder_has_not_taken_up_does_not_go_on_at_the_next() {

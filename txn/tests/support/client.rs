@@ -311,6 +311,10 @@ impl Client {
                 }
                 None => result?,
             }
+            if self.endures && self.rng.below(4) == 0 {
+                running.txn.make_lasting().await;
+                self.pause().await;
+            }
         }
         Ok(())
     }
