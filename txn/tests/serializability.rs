@@ -229,3 +229,16 @@ fn finds_that_a_split_forgets_reads() {
 fn finds_that_released_reads_are_forgotten() {
     finds(EVERYWHERE, Sign::Circle, Faults { forget_released: true, ..Faults::default() });
 }
+
+/// The writer's node has died before it could answer, so that it stands last in the history.
+#[test]
+fn who_has_read_a_version_may_commit_at_its_timestamp_and_not_before() {
+    use history::{Committed, Contents, Event, Predicate};
+    let write = |row, version| Event::Write { row, contents: Some(Contents { version, attribute: 0 }) };
+    let at = |commit_ts, events| Committed { name: String::new(), began: 0, ended: None, commit_ts, events };
+    let read = Event::Read { row: 1, predicate: Predicate::Exists, found: Some(1) };
+    for (commit_ts, is_right) in [(7, true), (6, false)] {
+        let both = [at(commit_ts, vec![read.clone(), write(2, 2)]), at(7, vec![write(1, 1)])];
+        assert_eq!(history::check(&Default::default(), &both).is_ok(), is_right, "at {commit_ts}");
+    }
+}

@@ -139,7 +139,8 @@ pub fn check_where(
 ) -> Result<(), Violation> {
     let mut order: Vec<usize> = (0..history.len()).collect();
     let digests: Vec<Digest> = history.iter().map(digest).collect::<Result<_, _>>()?;
-    order.sort_by_key(|index| (history[*index].commit_ts, digests[*index].writes.is_empty()));
+    let place = |index: &usize| (history[*index].commit_ts, digests[*index].writes.is_empty());
+    order.sort_by_key(place);
     let versions = install(initial, &order, &digests);
     let mut graph = Graph { edges: vec![BTreeMap::new(); history.len()] };
     for (reader, digest) in digests.iter().enumerate() {
@@ -164,6 +165,10 @@ pub fn check_where(
     }
     if let Some(cycle) = graph.cycle(history) {
         return Err(Violation::Stale(cycle));
+    }
+    // Who moves its snapshot up to a version that it has met may commit there, too. Who was answered first, or at all, says nothing then.
+    for tied in order.chunk_by_mut(|one, other| place(one) == place(other)) {
+        graph.sort(tied);
     }
     replay(initial, history, &order, &digests)
 }
@@ -258,6 +263,16 @@ impl Graph {
             && from != to
         {
             self.edges[from].entry(to).or_insert_with(why);
+        }
+    }
+
+    /// Puts each of some transactions behind those of them that it must follow. There is no circle.
+    fn sort(&self, some: &mut [usize]) {
+        for done in 0..some.len() {
+            let rest = &mut some[done..];
+            let is_first = |one: &usize| rest.iter().all(|other| !self.edges[*other].contains_key(one));
+            let first = rest.iter().position(is_first).expect("there is no circle");
+            rest[..=first].rotate_right(1);
         }
     }
 
