@@ -46,12 +46,13 @@ def measure(args, root):
     rows = []
     with started(args, root, args.nodes) as cairn:
         rows += conflicts(args, cairn)
-    with started(args, root, args.nodes) as cairn:
-        rows += large(args, cairn, root, script)
     with started(args, root, NODES) as cairn:
         rows += changing_ranges(args, cairn, root, script)
     with started(args, root, NODES) as few, started(args, root, NODES) as many:
         rows += idle_ranges(args, few, many, script)
+    # Nothing is timed behind the removal of its files.
+    with started(args, root, args.nodes) as cairn:
+        rows += large(args, cairn, root, script)
     return replicated.heading(args) | {"nodes": args.nodes, "rows": rows}
 
 
@@ -110,10 +111,9 @@ def large(args, cairn, root, script):
     }
     # Or the system would write it down beside the first of them.
     os.sync()
-    theirs = large_at_postgres(args, root, script, statements)
     cairn.psql(CREATE_LARGE)
     usual = usual_p99(args, cairn, script, args.runs)
-    rows = []
+    ours = {}
     for name, statement in statements.items():
         for node in cairn.nodes:
             node.forget_peak()
@@ -122,6 +122,14 @@ def large(args, cairn, root, script):
         resolving, p99_behind = beside(cairn, script, lambda: until_resolved(cairn))
         peak = max(node.resident_mib("VmHWM") for node in cairn.nodes)
         took = f"{seconds:.1f} s, and {resolving:.1f} s to resolve; {len(cairn.ranges('large'))} ranges"
+        ours[name] = peak, took, p99, p99_behind, one
+    found = cairn.psql("SELECT count(*) FROM large WHERE n = 1").strip()
+    if found != str(args.large_rows):
+        raise SystemExit(f"{found} rows are loaded and changed, not {args.large_rows}")
+    # Last: once its gigabytes are removed the disk is slow for a while, which would pass for what is usual.
+    theirs = large_at_postgres(args, root, script, statements)
+    rows = []
+    for name, (peak, took, p99, p99_behind, one) in ours.items():
         rows.append(bounded(f"{name}: MiB resident at most", peak, took, most=1024))
         rows += [
             bounded(f"{name}: others' p99{when} against its usual", ms / usual, f"{ms:.1f} and {usual:.1f} ms; {more}", most=2)
@@ -130,9 +138,6 @@ def large(args, cairn, root, script):
                 (" while it is resolved", p99_behind, f"its last row is changed in {one * 1000:,.0f} ms"),
             ]
         ]
-    found = cairn.psql("SELECT count(*) FROM large WHERE n = 1").strip()
-    if found != str(args.large_rows):
-        raise SystemExit(f"{found} rows are loaded and changed, not {args.large_rows}")
     path.unlink()
     return rows
 
