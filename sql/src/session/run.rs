@@ -399,9 +399,19 @@ impl Session {
             {
                 return Err(TxnError::Stale.into());
             }
+            Box::pin(self.check_locked(error)).await?;
             self.check_unlocked()?;
         }
         outcome
+    }
+
+    /// Rows look damaged, too, to who has lost the lock on their table at another leaseholder, and the table has changed since: fails
+    /// where an `error` may come of that.
+    async fn check_locked(&mut self, error: &SqlError) -> Result<()> {
+        match self.txn.as_deref_mut().filter(|_| error.state().0.starts_with(b"XX")) {
+            Some(txn) => Ok(txn.txn.keep_locks().await?),
+            None => Ok(()),
+        }
     }
 
     /// Plans a statement whose plan has turned out to be from before a schema change.
@@ -508,6 +518,9 @@ impl Session {
             Box::pin(txn.txn.read_ts()).await?;
         }
         // What it has failed for may be true of its plan alone.
+        if let Err(error) = &batch {
+            Box::pin(self.check_locked(error)).await?;
+        }
         if batch.is_ok() || !self.cancel.is_canceled() {
             self.check_unlocked()?;
         }

@@ -594,6 +594,27 @@ fn a_cursor_takes_no_job_that_was_done_since_it_was_declared() {
     });
 }
 
+/// Its lock on the table is at another leaseholder than the row, which does not know that it was lost.
+#[test]
+fn who_has_lost_his_table_to_a_schema_change_is_not_told_of_corruption() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let [first, _, other] = lead_apart(&cluster).await;
+        let (mut client, mut changes) = (connect(&cluster, other).await, connect(&cluster, first).await);
+        changes.sql("ALTER TABLE t SPLIT AT VALUES (6) APART").await;
+        cluster.sleep_ms(500).await;
+        client.sql("BEGIN ISOLATION LEVEL READ COMMITTED; UPDATE t SET v = 1 WHERE id = 1").await;
+        cluster.isolate(other);
+        changes.sql(TIGHTEN).await;
+        let heals = async {
+            cluster.sleep_ms(50).await;
+            cluster.network.heal();
+        };
+        let (outcome, ()) = futures_util::join!(client.run("UPDATE t SET v = 1 WHERE id = 12"), heals);
+        assert_eq!(outcome.map_err(|error| error.state()), Err(SqlState::SERIALIZATION_FAILURE));
+    });
+}
+
 /// The table has a fourth column, a constraint and an index from this to the next one. Each row says how many columns there are.
 const TIGHTEN: &str = "ALTER TABLE t ADD COLUMN x int NOT NULL DEFAULT 7; UPDATE t SET width = 4, v = 0; \
     ALTER TABLE t ADD CONSTRAINT natural_v CHECK (v >= 0); CREATE INDEX by_v ON t (v)";
