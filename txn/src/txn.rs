@@ -214,6 +214,8 @@ pub struct Txn {
     pub(crate) read_ts: Timestamp,
     /// The first read timestamp; zero until there is one.
     pub(crate) start_ts: Timestamp,
+    /// The highest snapshot that it has left for an earlier one, or for none.
+    left_ts: Timestamp,
     /// Keeps `read_ts`, and what was seen under locks before it, from being collected.
     pub(crate) pin: Option<Pin>,
     /// What others may have committed into the watched span before a snapshot that is of use.
@@ -293,6 +295,7 @@ impl Txn {
             finished: false,
             read_ts: Timestamp::ZERO,
             start_ts: Timestamp::ZERO,
+            left_ts: Timestamp::ZERO,
             pin: None,
             expected: None,
             put_off: None,
@@ -491,6 +494,7 @@ impl Txn {
         self.points.0.clear();
         // What is frozen has read where this one does, also where it was the first of them to read.
         if !was_frozen && self.options.isolation == Isolation::ReadCommitted && self.options.as_of.is_none() {
+            self.left_ts = self.highest_read_ts();
             self.read_ts = around.left.read_ts;
             self.wants_snapshot = around.left.wants_snapshot;
             self.statement_has_read = around.left.statement_has_read;
@@ -1173,8 +1177,11 @@ impl Txn {
             // A leaseholder elsewhere answers reads whether or not it still has the locks on their tables.
             let has_tables =
                 self.participant.is_there() && self.locks.iter().any(|lock| self.db.is_of_catalog(&lock.key));
-            let confirm_at =
-                if has_tables || self.has_seen_under_locks() { self.read_ts } else { Timestamp::ZERO };
+            let confirm_at = if has_tables || self.has_seen_under_locks() {
+                self.highest_read_ts()
+            } else {
+                Timestamp::ZERO
+            };
             let Parts { participant, asking, locks, .. } = self.parts();
             participant.end(&asking, locks, confirm_at).await?;
             return Ok(self.read_ts);
@@ -1412,6 +1419,11 @@ impl Txn {
             self.start_ts = ts;
         }
         self.wants_snapshot = false;
+    }
+
+    /// The highest snapshot that anything was read at: up to there its locks have to have held.
+    pub(crate) fn highest_read_ts(&self) -> Timestamp {
+        self.read_ts.max(self.left_ts)
     }
 
     /// Whether the pin stays where it is when the snapshot moves.

@@ -65,7 +65,7 @@ impl Txn {
 
     /// Ends a transaction that has written nothing.
     async fn end_apart(&mut self) -> Result<Timestamp, TxnError> {
-        let read_ts = self.read_ts;
+        let (read_ts, highest) = (self.read_ts, self.highest_read_ts());
         let (asking, sides) = self.sides();
         let has_others = sides.len() > 1;
         let mut far = Vec::new();
@@ -75,7 +75,7 @@ impl Txn {
             let matters =
                 |lock: &HeldLock| lock.seen.is_some() || is_unsure && asking.db.is_of_catalog(&lock.key);
             let has_seen = side.locks.iter().any(matters);
-            let confirm_at = if has_seen { read_ts } else { Timestamp::ZERO };
+            let confirm_at = if has_seen { highest } else { Timestamp::ZERO };
             let is_far = side.participant.is_there() && side.participant.has_begun();
             let end = side.participant.end(&asking, side.locks, confirm_at);
             if is_far {

@@ -498,3 +498,27 @@ fn who_has_only_read_does_not_commit_without_the_lock_on_his_table() {
         });
     }
 }
+
+/// As `SELECT f()` has none at READ COMMITTED: only the statements of its function have snapshots.
+#[test]
+fn a_lock_on_a_table_is_confirmed_where_only_an_inner_statement_has_read() {
+    let catalog_locks = Some((bytes("x"), bytes("y")));
+    let cluster = Cluster::new(1, DbConfig { objects: bytes("x"), catalog_locks, ..DbConfig::default() });
+    cluster.run(async {
+        let first = cluster.up().await;
+        cluster.split_apart(&bytes("m"), (first + 1) % NODES).await;
+        let db = cluster.db(first).expect("it runs");
+        let mut txn = db.begin(TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() });
+        txn.begin_statement().await.expect("begins");
+        let around = txn.enter_statement(false);
+        txn.lock(TABLE.as_bytes(), AccessShare).await.expect("free");
+        txn.begin_statement().await.expect("begins");
+        assert!(cluster.cede_key(b"a", (first + 2) % NODES).await);
+        cluster.sleep_ms(200).await;
+        txn.works_on_one_row();
+        assert_eq!(txn.get(b"m").await.expect("get"), None);
+        txn.leave_statement(around);
+        let committed = txn.commit().await;
+        assert!(matches!(committed, Err(TxnError::Retry { .. })), "{committed:?}");
+    });
+}
