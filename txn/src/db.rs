@@ -63,11 +63,9 @@ pub struct DbConfig {
     pub watched: Option<(Bytes, Bytes)>,
     /// A span of keys of which gateways want to hear when something was committed there ([`Db::follow`]).
     pub followed: Option<(Bytes, Bytes)>,
-    /// So many rows of a scan come from a leaseholder on another node at first (default 64).
+    /// So many rows of a scan come from a leaseholder on another node at first (default 64). The rest is read from this node's own
+    /// replicas, once these have all that the scan sees.
     pub far_rows: u32,
-    /// Whether the rest is read from this node's own replicas, once these have all that the scan sees (default false: it has
-    /// been simulated too little).
-    pub reads_near: bool,
     /// What is committed begins to be resolved so much later, microseconds (default 0): tests have readers meet it so.
     pub resolve_lag_micros: u64,
     /// So many deleted keys in a row are remembered, so that scans need not pass them again (default 64).
@@ -163,7 +161,6 @@ impl Default for DbConfig {
             watched: None,
             followed: None,
             far_rows: 64,
-            reads_near: false,
             resolve_lag_micros: 0,
             gap_keys: 64,
             gap_lag_micros: 50_000,

@@ -106,6 +106,11 @@ impl Cursor {
         self.spans.pop_front();
     }
 
+    /// That one has left this of it.
+    pub fn take_back(&mut self, rest: Span) {
+        self.spans.push_front(rest);
+    }
+
     fn take(&mut self) -> Option<Span> {
         if self.reverse { self.spans.pop_back() } else { self.spans.pop_front() }
     }

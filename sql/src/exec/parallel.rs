@@ -4,6 +4,8 @@
 //! does the scan's own task while the part in front, whose rows come next, is not there. Where to cut the next part
 //! off is guessed from the keys of rows that were read before. A part that holds more than was meant ends early, and what
 //! is left of it goes back into the queue: a bad guess costs time and never a row.
+//!
+//! Where the lease or the replicas that are read from go away, the scan gets back what it has not been given yet.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,6 +39,18 @@ const PARTS_PER_TASK: usize = 3;
 /// A scan by several tasks.
 pub struct ParallelScan {
     shared: Arc<Shared>,
+    /// What lies behind the rows that were given.
+    rest: Span,
+}
+
+/// What comes of a scan by several tasks.
+pub enum Next {
+    /// The next rows in the order of their keys.
+    Rows(Batch),
+    /// There are no more.
+    End,
+    /// Those of this span have to be read otherwise.
+    Left(Span),
 }
 
 /// What is made of the entries.
@@ -73,7 +87,8 @@ enum Part {
     Open(Span, Passed),
     /// Somebody does, by number.
     Taken(u64),
-    Read(VecDeque<Result<Batch>>),
+    /// Its rows, each batch with the key behind it.
+    Read(VecDeque<Result<(Batch, Bytes)>>),
 }
 
 /// Rows that were read: the distance of the keys at both ends says where the next ones may lie.
@@ -127,23 +142,27 @@ impl ParallelScan {
         for _ in 0..helpers {
             shared.runtime.spawn("parallel scan", Box::pin(help(shared.clone())));
         }
-        Ok(Some(ParallelScan { shared }))
+        Ok(Some(ParallelScan { shared, rest: span.clone() }))
     }
 
-    /// The next rows in the order of their keys.
-    pub async fn next(&mut self) -> Result<Option<Batch>> {
+    /// Goes on. Behind anything but rows it is over.
+    pub async fn next(&mut self) -> Result<Next> {
         let shared = &self.shared;
         loop {
             let next = shared.next_batch();
-            shared.reader.confirm().await?;
-            if let Some(batch) = next {
-                return batch.map(Some);
+            if !shared.reader.confirm().await? {
+                let is_through = self.rest.start == self.rest.end;
+                return Ok(if is_through { Next::End } else { Next::Left(self.rest.clone()) });
+            }
+            if let Some((batch, behind)) = next.transpose()? {
+                self.rest.start = behind;
+                return Ok(Next::Rows(batch));
             }
             let is_read = shared.is_read.notified();
             match shared.take() {
                 Work::Read(number, span) => shared.read(number, span).await,
                 Work::Wait => is_read.await,
-                Work::Nothing => return Ok(None),
+                Work::Nothing => return Ok(Next::End),
             }
         }
     }
@@ -170,7 +189,7 @@ async fn help(shared: Arc<Shared>) {
 
 impl Shared {
     /// The next batch of the part in front, if that is read.
-    fn next_batch(&self) -> Option<Result<Batch>> {
+    fn next_batch(&self) -> Option<Result<(Batch, Bytes)>> {
         let mut queue = self.queue.lock();
         while let Some(Part::Read(batches)) = queue.parts.front_mut() {
             if let Some(batch) = batches.pop_front() {
@@ -220,7 +239,7 @@ impl Shared {
             let next = match self.read_chunk(&start, &span.end, &mut rows, &mut bytes) {
                 Ok((next, batch)) => {
                     if !batch.is_empty() {
-                        batches.push_back(Ok(batch));
+                        batches.push_back(Ok((batch, next.as_ref().unwrap_or(&span.end).clone())));
                     }
                     next
                 }

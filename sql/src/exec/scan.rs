@@ -10,7 +10,7 @@ use super::access::AccessPlan;
 use super::cursor::Cursor;
 use super::decode::{Decoder, Decoding};
 use super::glance::Glancing;
-use super::parallel::{ParallelScan, Passed, Taking};
+use super::parallel::{Next, ParallelScan, Passed, Taking};
 use super::sieve::Sieve;
 use super::term_scan::TermScan;
 use super::wanted::Wanted;
@@ -131,8 +131,10 @@ impl Operator for TableScan {
             loop {
                 cx.check_cancel()?;
                 if let Some(parallel) = &mut self.parallel {
-                    if let Some(batch) = parallel.next().await? {
-                        return Ok(Some(batch));
+                    match parallel.next().await? {
+                        Next::Rows(batch) => return Ok(Some(batch)),
+                        Next::Left(rest) => cursor.take_back(rest),
+                        Next::End => {}
                     }
                     self.parallel = None;
                 }

@@ -8,7 +8,7 @@ use cairn_txn::{Scan, Txn};
 
 use super::access::Span;
 use super::decode::Decoder;
-use super::parallel::{ParallelScan, Passed, Taking};
+use super::parallel::{Next, ParallelScan, Passed, Taking};
 use super::scan::Chunk;
 use super::sieve::Sieve;
 use crate::Result;
@@ -93,7 +93,12 @@ impl WholeTable {
             return batch;
         }
         if let Some(parallel) = &mut self.parallel {
-            return parallel.next().await;
+            match parallel.next().await? {
+                Next::Rows(batch) => return Ok(Some(batch)),
+                Next::Left(Span { start, end }) => self.rest = Some(Scan { start, end, reverse: false }),
+                Next::End => {}
+            }
+            self.parallel = None;
         }
         let Some(scan) = self.rest.take() else { return Ok(None) };
         let sieve = Sieve::default();

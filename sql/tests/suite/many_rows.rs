@@ -1,7 +1,7 @@
 //! What many rows are read and changed by: helpers of a scan, changes in bulk, tables filled by the transaction that made
 //! them.
 
-use crate::cluster::{Cluster, NODES, id};
+use crate::cluster::{Cluster, NODES, delayed, id};
 use crate::nodes::{Client, config, with_node, with_nodes};
 use crate::sink::Texts;
 use cairn_raft::store::FIRST_RANGE;
@@ -136,6 +136,46 @@ fn helpers_read_each_row_once_and_in_order() {
             );
             assert_eq!(client.sql("SELECT count(*), sum(n) FROM t").await, ["40000|1000030000"], "{keys}");
             client.0.close().await;
+        });
+    }
+}
+
+/// At the leaseholder's node they read under its lease, at another one that node's replicas for as long as these stay as they are.
+#[test]
+fn a_scan_goes_on_without_helpers_that_have_lost_what_they_read() {
+    for (away, splits) in [(0, false), (1, true), (1, false)] {
+        let cluster = Cluster::new(1, config());
+        cluster.run(async {
+            let first = cluster.up().await;
+            let db = cluster.db((first + away) % NODES).expect("it runs");
+            let node = SqlNode::open(db.clone()).await.expect("opens");
+            let (mut client, mut rival) = (Client::new(&node, 1), Client::new(&node, 2));
+            client.sql("CREATE TABLE t (k int PRIMARY KEY); CREATE TABLE u (k int PRIMARY KEY)").await;
+            client.sql("INSERT INTO t SELECT generate_series(1, 40000)").await;
+            // Until all of it is resolved, and the replicas' past is complete.
+            cluster.sleep_ms(8_000).await;
+            client.sql("BEGIN; DECLARE c CURSOR FOR SELECT k FROM t WHERE k % 7 <> 0").await;
+            assert!(client.0.heed_pause().await);
+            let mut found = client.sql("FETCH 15000 FROM c").await;
+            assert!(cluster.spawned.lock().contains(&"parallel scan"), "{away}");
+            assert!(away == 0 || db.follower_reads() > 0);
+            // Neither is seen.
+            client.sql("DELETE FROM t WHERE k = 39000").await;
+            rival.sql("INSERT INTO u VALUES (1)").await;
+            if splits {
+                rival.sql("ALTER TABLE u SPLIT AT VALUES (5)").await;
+                cluster.sleep_ms(200).await;
+            } else if away == 0 {
+                move_lease(&cluster, (first + 1) % NODES).await;
+            } else {
+                // Who is not heard does not know that its snapshot is kept.
+                cluster.network.set_link(id(first), id((first + away) % NODES), delayed(1_900));
+                cluster.sleep_ms(1_900).await;
+                cluster.network.heal();
+            }
+            found.extend(client.sql("FETCH ALL FROM c").await);
+            let wanted: Vec<String> = (1..=40_000).filter(|k| k % 7 != 0).map(|k| k.to_string()).collect();
+            assert!(found == wanted, "{away}, {splits}: {} rows", found.len());
         });
     }
 }

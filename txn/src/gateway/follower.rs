@@ -164,11 +164,18 @@ impl Near {
         let whole = &self.span;
         let is_within =
             *start >= whole.start && (whole.end.is_empty() || !end.is_empty() && *end <= whole.end);
-        is_within && read_ts == self.read_ts && self.is_still(store)
+        is_within && read_ts == self.read_ts && self.is_unchanged(store)
     }
 
-    fn is_still(&self, store: &Store) -> bool {
-        Arc::ptr_eq(&self.ranges, &store.ranges())
+    /// The snapshot.
+    pub fn read_ts(&self) -> Timestamp {
+        Timestamp(self.read_ts)
+    }
+
+    /// Whether the replicas are what they were, and nothing is collected that is read. Asked after all iterators were open (R4).
+    pub fn is_unchanged(&self, store: &Store) -> bool {
+        self.read_ts() >= store.thresholds().gc
+            && Arc::ptr_eq(&self.ranges, &store.ranges())
             && self.complete.iter().all(|(range, complete)| store.is_still(*range, *complete))
     }
 
@@ -182,13 +189,15 @@ impl Near {
         Ok(true)
     }
 
-    /// Reads a part of the scan; `None`: that cannot be done here, yet or any more.
+    /// Reads a part of the scan, as [`Near::show`] does; `None`: that cannot be done here, yet or any more.
     pub fn read(&self, store: &Store, chunk: &Chunk) -> Result<Option<Rows>, TxnError> {
         if !self.is_here(store)? {
             return Ok(None);
         }
-        let rows = scan(store, chunk, Timestamp(self.read_ts))?;
-        Ok(self.is_unchanged(store)?.then_some(rows))
+        match scan(store, chunk, self.read_ts()) {
+            Err(_) if !self.is_unchanged(store) => Ok(None),
+            read => read.map(Some),
+        }
     }
 
     /// Shows a part of what is here, ascending; returns where to go on. Before it is told the replicas must be
@@ -199,18 +208,6 @@ impl Near {
         span: (&Bytes, &Bytes),
         row: &mut Row<'_>,
     ) -> Result<Option<Bytes>, TxnError> {
-        show(store, span, false, Timestamp(self.read_ts), row)
-    }
-
-    /// Whether the replicas are what they were.
-    pub fn is_unchanged(&self, store: &Store) -> Result<bool, TxnError> {
-        self.check_not_collected(store)?;
-        Ok(self.is_still(store))
-    }
-
-    /// Asked after all iterators were open (R4).
-    fn check_not_collected(&self, store: &Store) -> Result<(), TxnError> {
-        let (read_ts, threshold) = (Timestamp(self.read_ts), store.thresholds().gc);
-        if read_ts < threshold { Err(TxnError::SnapshotTooOld { read_ts, threshold }) } else { Ok(()) }
+        show(store, span, false, self.read_ts(), row)
     }
 }

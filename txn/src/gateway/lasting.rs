@@ -13,7 +13,7 @@
 //! is told the truth, as the locks were held until this one ended; the session is ended there as any that its transaction has left.
 //!
 //! What leaves nothing of the transaction at the leaseholder is still done by calls while that is on this node: large spans are read beside it
-//! ([`super::span_reader`]; such a scan ends with the lease), and conflicts are foreseen ([`super::foresight`]).
+//! ([`super::span_reader`]), and conflicts are foreseen ([`super::foresight`]).
 
 use std::borrow::Cow;
 use std::sync::Arc;

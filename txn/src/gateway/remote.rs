@@ -426,16 +426,16 @@ impl RemoteLeaseholder {
             *near = None;
         }
         let Some(near) = near else { return Ok(None) };
-        let found = near.read(&self.store, chunk)?.filter(|_| self.is_heard());
+        let found = near.read(&self.store, chunk)?.filter(|_| self.confirms_near(near));
         if found.is_some() {
             self.follower_reads.fetch_add(1, Ordering::Relaxed);
         }
         Ok(found)
     }
 
-    /// Whether what was shown of this node's own replicas may be told.
-    pub fn confirm_near(&self, near: &Near) -> Result<(), TxnError> {
-        if near.is_unchanged(&self.store)? && self.is_heard() { Ok(()) } else { Err(changed_leaseholder()) }
+    /// Whether what was shown of this node's own replicas may be told. If not, the leaseholder has to be asked.
+    pub fn confirms_near(&self, near: &Near) -> bool {
+        near.is_unchanged(&self.store) && self.is_heard() && near.read_ts() >= self.gc_threshold()
     }
 
     /// Whether what is read here is certainly not collected: a threshold that rises behind a silent gateway's back may be applied

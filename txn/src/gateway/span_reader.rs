@@ -129,14 +129,18 @@ impl SpanReader {
         chunk.map(|Chunk { resume, .. }| resume)
     }
 
-    /// Whether what was read until now may be told. Fails, too, once the transaction's statement is canceled.
-    pub async fn confirm(&self) -> Result<(), TxnError> {
+    /// Whether what was read until now may be told, errors included. If not, the lease or the replicas that it was read from are gone: the
+    /// transaction itself has to read what was not confirmed before. Fails, too, once its statement is canceled.
+    pub async fn confirm(&self) -> Result<bool, TxnError> {
         if self.cancel.is_canceled() {
             return Err(TxnError::Canceled);
         }
         match &self.source {
-            Source::Here(leaseholder) => leaseholder.confirm_read(self.read_ts, &self.cancel).await,
-            Source::Near(link, near) => link.confirm_near(near),
+            Source::Here(leaseholder) => match leaseholder.confirm_read(self.read_ts, &self.cancel).await {
+                Err(_) if leaseholder.is_over() => Ok(false),
+                confirmed => confirmed.map(|()| true),
+            },
+            Source::Near(link, near) => Ok(link.confirms_near(near)),
         }
     }
 

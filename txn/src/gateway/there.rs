@@ -398,8 +398,7 @@ impl There {
         let span = Span { start: scan.start.clone(), end: scan.end.clone() };
         let own = self.own_view(asking, asking.seq);
         let (reverse, read_ts, searches) = (scan.reverse, at.0, asking.searches);
-        let may_go_on_alone = asking.db.config.reads_near
-            && own.is_none()
+        let may_go_on_alone = own.is_none()
             && asking.options.as_of.is_none()
             // What is passed over may not have taken effect anywhere.
             && !searches;

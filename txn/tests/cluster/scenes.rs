@@ -1101,7 +1101,7 @@ fn a_vacuum_tells_of_corruption_though_its_lease_has_gone() {
 fn a_long_scan_goes_on_at_its_gateway() {
     const ROWS: usize = 1_000;
     for seed in 0..10 {
-        let cluster = Cluster::new(seed, DbConfig { reads_near: true, ..DbConfig::default() });
+        let cluster = Cluster::new(seed, DbConfig::default());
         cluster.run(async {
             let leader = cluster.up().await;
             let (leads, db) = (cluster.db(leader).expect("it runs"), cluster.db((leader + 1) % NODES));
@@ -1138,7 +1138,10 @@ fn a_long_scan_goes_on_at_its_gateway() {
                         while let Some(at) = reader.scan(&scan.start, &scan.end, &mut row).expect("read") {
                             scan.start = at;
                         }
-                        reader.confirm().await.expect("nothing has happened to the replica");
+                        assert!(
+                            reader.confirm().await.expect("asked"),
+                            "nothing has happened to the replica"
+                        );
                         apart += 1;
                         break;
                     }

@@ -291,8 +291,6 @@ fn run_here(plan: &Plan) -> Report {
     // As in a real cluster of so many, each crew is on three of them.
     let founders = if plan.apart { plan.nodes.min(VOTERS) } else { plan.nodes };
     let joining = plan.nodes + plan.spares - founders;
-    // Where nodes are replaced it has not been tried.
-    db.reads_near = joining == 0;
     db.parallel_commit = plan.parallel_commit;
     let sizing = Sizing { max_bytes: 2 << 10, look_every: Duration::from_millis(50), ..Sizing::default() };
     let sizing = if plan.apart { Sizing { crew_bytes: 8 << 10, ..sizing } } else { sizing };
