@@ -192,6 +192,8 @@ pub struct Db {
     /// This node gives away whatever lease it gets.
     pub(crate) is_drained: AtomicBool,
     resumed: AtomicU64,
+    /// The highest that [`Db::gc_threshold`] has said: the next leaseholder may know of less.
+    gc_threshold: AtomicU64,
     /// So many commits over crews are not tried in one round, as one was refused.
     pub(crate) untried: AtomicU64,
     pub(crate) turns: Arc<Turns>,
@@ -268,6 +270,7 @@ impl Db {
             sizes: Mutex::default(),
             is_drained: AtomicBool::new(false),
             resumed: AtomicU64::new(0),
+            gc_threshold: AtomicU64::new(0),
             untried: AtomicU64::new(0),
             turns: Arc::default(),
             answers: OnceLock::new(),
@@ -654,12 +657,15 @@ impl Db {
         }
     }
 
-    /// Reads below it fail, as far as this node knows; zero while nothing was collected.
+    /// Reads below it fail, as far as this node knows; zero while nothing was collected. It only rises.
     pub fn gc_threshold(&self) -> Timestamp {
-        match &self.target() {
+        let of_first = match &self.target() {
             Target::Local(leaseholder) => leaseholder.gc_threshold(),
             Target::Remote(link) => link.gc_threshold(),
-        }
+        };
+        // Another crew's may be ahead, and a store holds all reads against it.
+        let known = of_first.max(self.store.thresholds().gc).0;
+        Timestamp(self.gc_threshold.fetch_max(known, Ordering::SeqCst).max(known))
     }
 
     /// Reads of the past that this node has served from its own replica, without having the lease.

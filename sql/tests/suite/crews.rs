@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::seam::{Clock, Rng, Runtime};
 use cairn_kv::sim::Link;
 use cairn_raft::store::FIRST_RANGE;
@@ -789,5 +790,35 @@ fn a_login_outlasts_the_lease_of_its_node() {
         };
         let (credentials, ()) = futures_util::join!(node.credentials("postgres"), heals);
         credentials.expect("the next leaseholder is asked");
+    });
+}
+
+/// The list of what is dropped is read in the past, which the highest threshold of a store's ranges bounds.
+#[test]
+fn what_is_dropped_is_removed_though_another_crew_is_vacuumed_all_the_time() {
+    let cluster = Cluster::new(1, DbConfig { gc_ttl_micros: 8_000_000, ..config() });
+    cluster.run(async {
+        let first = cluster.up().await;
+        let mut client = connect(&cluster, first).await;
+        client.sql("CREATE TABLE gone (v text); INSERT INTO gone VALUES ('to be removed')").await;
+        client.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 0)").await;
+        client.sql("ALTER TABLE t SPLIT AT VALUES (0) APART").await;
+        client.sql("DROP TABLE gone").await;
+        let is_there = || {
+            let mut iter = cluster.machines[first].engine.iter(Cf::Data, b"", b"").expect("readable");
+            iter.seek_to_first();
+            let has_it = |value: &[u8]| value.windows(13).any(|part| part == b"to be removed");
+            while iter.entry().is_some_and(|(_, value)| !has_it(value)) {
+                iter.next();
+            }
+            iter.valid()
+        };
+        assert!(is_there());
+        for _ in 0..40 {
+            client.sql("UPDATE t SET v = v + 1").await;
+            client.sql("VACUUM t").await;
+            cluster.sleep_ms(1_000).await;
+        }
+        assert!(!is_there());
     });
 }
