@@ -7,7 +7,7 @@
 //! - Tombstones of `data` at or below the tombstone threshold: a read at or above it sees the key
 //!   absent either way, a read below it also asks `history`, whose `superseded_at` says when the
 //!   value was deleted.
-//! - Commit markers at or below the marker threshold: an older resend is refused.
+//! - Commit markers whose transaction has begun and committed at or below the marker threshold: of such a one a resend is refused.
 //!
 //! What a filter has dropped on one replica and not on another is invisible to every read, so
 //! replicas may differ in it.
@@ -27,9 +27,9 @@ pub fn is_garbage(cf: Cf, key: &[u8], value: &[u8], thresholds: &FilterThreshold
         }),
         Cf::Local => {
             local_keys::is_commit_marker(key)
-                && local_keys::anchor(key).is_ok_and(|anchor| {
+                && local_keys::parse_commit_marker(key).is_ok_and(|(anchor, start_ts, _)| {
                     let committed = local_keys::parse_commit_marker_value(value);
-                    committed.is_ok_and(|ts| ts <= thresholds.of(&anchor).marker)
+                    committed.is_ok_and(|ts| ts.max(start_ts) <= thresholds.of(&anchor).marker)
                 })
         }
         Cf::Lock => false,

@@ -513,9 +513,9 @@ fn filters_drop_what_their_thresholds_allow() {
             version::supersede(&mut value, ts(superseded_at));
             batch.put(Cf::History, version::history_key(name.as_bytes(), ts(5)), value);
         }
-        for at in [10, 20] {
-            let key = local_keys::commit_marker(b"anchor", ts(at), &[7; 16]);
-            batch.put(Cf::Local, key, local_keys::commit_marker_value(ts(at)));
+        for (begun, committed) in [(10, 10), (5, 20), (20, 10)] {
+            let key = local_keys::commit_marker(b"anchor", ts(begun), &[7; 16]);
+            batch.put(Cf::Local, key, local_keys::commit_marker_value(ts(committed)));
         }
         batch.put(Cf::Local, local_keys::txn_record(b"anchor", &[7; 16]), "record");
         engine.write(&batch).unwrap();
@@ -532,13 +532,13 @@ fn filters_drop_what_their_thresholds_allow() {
                 entries
             })
         };
-        assert_eq!(entries(), [0, 3, 2, 4], "without thresholds nothing goes");
+        assert_eq!(entries(), [0, 3, 2, 5], "without thresholds nothing goes");
         let thresholds = Thresholds { gc: ts(10), tombstone: ts(10), marker: ts(10) };
         let elsewhere = vec![(Bytes::from_static(b"x"), Bytes::new(), thresholds)];
         engine.set_filter_thresholds(FilterThresholds::new(elsewhere));
-        assert_eq!(entries(), [0, 3, 2, 4], "another range's say nothing");
+        assert_eq!(entries(), [0, 3, 2, 5], "another range's say nothing");
         engine.set_filter_thresholds(thresholds.into());
-        assert_eq!(entries(), [0, 2, 1, 3]);
+        assert_eq!(entries(), [0, 2, 1, 4]);
         engine.set_filter_thresholds(FilterThresholds::default());
         assert_eq!(engine.thresholds(), thresholds, "they only rise");
         let mut out = Vec::new();

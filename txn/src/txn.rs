@@ -1232,7 +1232,9 @@ impl Txn {
 
     /// An identity anchored at one of its keys.
     pub(crate) fn new_identity(&self, anchor: Bytes) -> TxnIdentity {
-        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts: self.start_ts }
+        // A commit that is asked for again is told from one that is forgotten by this time (R7).
+        let lately = self.db.store().hlc().reading().sub_micros(self.db.config.marker_lag_micros / 2);
+        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts: self.start_ts.max(lately) }
     }
 
     /// Rolls back and releases all locks, unless it has ended already.

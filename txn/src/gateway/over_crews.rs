@@ -240,8 +240,7 @@ impl Crossing {
     }
 
     /// Whether a commit with a staging record is tried in one round. Not what others are warned or told of: that lies above their
-    /// leaseholders' clocks. Nor what began so long ago that a refusal could not be told from a commit whose marker has gone.
-    /// Nor what has read without locks, and may be serializable at the lowest timestamp that it can have and at no later one.
+    /// leaseholders' clocks. Nor what has read without locks, and may be serializable at the lowest timestamp that it can have and at no later one.
     fn is_tried(&self, asking: &Asking<'_>, sides: &[AnySide<'_>]) -> bool {
         let has_read = |side: &AnySide<'_>| {
             side.earlier_reads.point_count() > 0 || !side.earlier_reads.spans().is_empty()
@@ -249,11 +248,8 @@ impl Crossing {
         let followed = asking.db.config.followed.as_ref();
         let is_followed = self.parts.values().any(|(_, (first, behind))| touches(followed, first, behind));
         let counts_down = |untried: u64| untried.checked_sub(1);
-        let is_recent = self.identity.start_ts.add_micros(asking.db.config.marker_lag_micros / 2)
-            > asking.db.store().hlc().reading();
         self.warning.is_none()
             && !is_followed
-            && is_recent
             && !sides.iter().any(has_read)
             && asking.db.untried.fetch_update(Ordering::Relaxed, Ordering::Relaxed, counts_down).is_err()
     }

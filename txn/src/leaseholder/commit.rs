@@ -57,7 +57,8 @@ pub struct TxnIdentity {
     pub txn_id: TxnId,
     /// Its first written key: where its record and marker are kept.
     pub anchor: Bytes,
-    /// Its first read timestamp.
+    /// Its first read timestamp; where that was long ago when this was made, a later time. Its marker is kept until the threshold has
+    /// passed this, and its commit.
     pub start_ts: Timestamp,
 }
 

@@ -54,7 +54,7 @@ pub struct TxnRecord {
     /// Status.
     #[prost(enumeration = "RecordStatus", tag = "2")]
     pub status: i32,
-    /// First read timestamp.
+    /// [`TxnIdentity::start_ts`].
     #[prost(uint64, tag = "3")]
     pub start_ts: u64,
     /// Commit timestamp, when staging or committed.

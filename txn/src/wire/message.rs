@@ -764,7 +764,7 @@ pub struct Identity {
     /// Its first written key.
     #[prost(bytes = "bytes", tag = "2")]
     pub anchor: Bytes,
-    /// Its first read timestamp.
+    /// When it counts as begun, for its marker.
     #[prost(fixed64, tag = "3")]
     pub start_ts: u64,
 }

@@ -660,7 +660,7 @@ async fn within_a_second<T>(cluster: &Cluster, future: impl Future<Output = T>) 
     }
 }
 
-/// After a refusal in one round it could not be told that it has not committed.
+/// After a refusal in one round it has to be told that it has not committed.
 #[test]
 fn a_transaction_that_is_older_than_markers_are_kept_commits_beside_a_reader() {
     let cluster = Cluster::new(1, DbConfig { marker_lag_micros: 1_000_000, ..DbConfig::default() });
