@@ -393,10 +393,9 @@ impl Db {
         }
     }
 
-    /// The sessions of all gateways for a crew's `leaseholder` to go on with, save those of nodes that are dead.
+    /// The sessions of all gateways for a crew's `leaseholder` to go on with.
     pub(crate) async fn gather(&self, crew: &Crew, leaseholder: &Leaseholder) -> Vec<ToldSession> {
-        let is_asked = |node: &NodeId| !self.store.is_silent(*node) || self.config.faults.resume_unsure;
-        let others = crew.link.contacts().into_iter().filter(is_asked);
+        let others = crew.link.contacts().into_iter();
         leaseholder.gather(&crew.link, others.chain([self.node]).collect()).await
     }
 

@@ -20,6 +20,7 @@ use cairn_raft::command::RangeDescriptor;
 use futures_util::future::join_all;
 
 use crate::closed::stop_commits_until;
+use crate::gateway::snapshots::UNANNOUNCED;
 use crate::leaseholder::admit::unless_canceled;
 use crate::leaseholder::last_write::PART_LEN;
 use crate::leaseholder::propose::no_timestamp;
@@ -30,10 +31,6 @@ use crate::{CancelToken, DbConfig, TxnError};
 /// Bytes of tables for which a compaction is worth it: it writes those at the span's ends anew, with what
 /// else is in them, up to 64 MiB each.
 const WORTH_COMPACTING: u64 = 1 << 20;
-
-/// For so long a snapshot that was drawn at another crew's leaseholder may not be known here: gateways announce theirs to all, twice
-/// within this time.
-const UNANNOUNCED: Duration = Duration::from_secs(1);
 
 /// How often the background looks whether a threshold is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

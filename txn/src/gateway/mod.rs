@@ -12,6 +12,7 @@
 //! - [`participant`]: who does what a transaction asks for, [`here`] or [`there`]
 //! - [`sides`], [`over_crews`], [`circles`]: several of them
 //! - [`catalog`]: locks on objects, and the watch, at each of them
+//! - [`snapshots`]: those that last are kept at each of them
 //! - [`remote`]: the way to a leaseholder on another node
 //! - [`rest`]: what a commit leaves to do behind its answer
 //! - [`turns`]: who reads a row that its client will write back
@@ -37,6 +38,7 @@ pub(crate) mod references;
 pub mod remote;
 pub mod rest;
 pub(crate) mod sides;
+pub(crate) mod snapshots;
 pub mod span_reader;
 mod there;
 pub mod turns;

@@ -22,7 +22,7 @@ use crate::crews::Duty;
 use crate::errands::Errands;
 use crate::leaseholder::admit::unless_canceled;
 use crate::leaseholder::commit::{TxnIdentity, changed_leaseholder};
-use crate::leaseholder::live::LiveTxns;
+use crate::leaseholder::live::{LiveTxns, Pin};
 use crate::leaseholder::propose::{GRACE, given_up, no_timestamp};
 use crate::leaseholder::watched::Watch;
 use crate::wire::convert::malformed;
@@ -82,8 +82,8 @@ pub struct RemoteLeaseholder {
     /// What was announced last: oldest read and oldest transaction.
     announced: Mutex<(u64, u64)>,
     announcing: Duty,
-    /// Sessions were told of: the next announcement is due at once.
-    has_told: Arc<Notify>,
+    /// The next announcement is due at once.
+    is_due: Arc<Notify>,
     /// Monotonic time until which the lease need not be [confirmed](RemoteLeaseholder::confirm).
     believed_until: AtomicU64,
     sessions: Mutex<OpenSessions>,
@@ -94,6 +94,8 @@ pub struct RemoteLeaseholder {
     stray_ended: Notify,
     /// Read timestamps in use here.
     pub live: LiveTxns,
+    /// Among them, the oldest that is in use in any crew.
+    lasting: Mutex<Option<Pin>>,
 }
 
 /// How a gateway finds the leaseholder.
@@ -198,7 +200,7 @@ impl RemoteLeaseholder {
             // On a cluster it differs from all that can be. So a leaseholder hears of this life, and ends what the last one has left.
             announced: Mutex::new((0, u64::from(store.is_alone()))),
             announcing: Duty::default(),
-            has_told: Arc::default(),
+            is_due: Arc::default(),
             believed_until: AtomicU64::new(0),
             sessions: Mutex::default(),
             gc_threshold: AtomicU64::new(0),
@@ -206,6 +208,7 @@ impl RemoteLeaseholder {
             strays: AtomicU64::new(0),
             stray_ended: Notify::new(),
             live: LiveTxns::default(),
+            lasting: Mutex::default(),
             store,
         });
         link.keep_announcing();
@@ -215,8 +218,18 @@ impl RemoteLeaseholder {
     /// Has the background announce until the crew has ended, unless it does.
     pub(crate) fn keep_announcing(self: &Arc<RemoteLeaseholder>) {
         if self.announcing.take() {
-            let task = announce(Arc::downgrade(self), Arc::clone(&self.has_told));
+            let task = announce(Arc::downgrade(self), Arc::clone(&self.is_due));
             self.store.env().runtime.spawn("announcements", Box::pin(task));
+        }
+    }
+
+    /// Has the leaseholder collect nothing that is read at `oldest` (zero: nothing is), until this is called again ([`super::snapshots`]).
+    pub(super) fn keep_readable(&self, oldest: Timestamp) {
+        let mut lasting = self.lasting.lock();
+        *lasting = self.live.announce(lasting.take(), oldest);
+        let (announced, _) = *self.announced.lock();
+        if !oldest.is_zero() && (announced == 0 || announced > oldest.0) {
+            self.is_due.notify_one();
         }
     }
 
@@ -305,7 +318,7 @@ impl RemoteLeaseholder {
         self.gathered.notify_waiters();
         if !sessions.is_empty() {
             // They outlive this lease, too, only if it is heard by then that they were taken up.
-            self.has_told.notify_one();
+            self.is_due.notify_one();
         }
         let announcement = 1 + self.announcements.fetch_add(1, Ordering::SeqCst);
         let oldest_read = self.live.oldest().0;
@@ -737,12 +750,12 @@ pub fn clock_too_far_ahead() -> TxnError {
 
 /// Tells the leaseholder, while this gateway has nothing to ask, that it lives and what it reads: a leaseholder that
 /// has changed does not know. That nothing is read any more is told once. The answer says which sessions it has taken up.
-async fn announce(link: Weak<RemoteLeaseholder>, has_told: Arc<Notify>) {
+async fn announce(link: Weak<RemoteLeaseholder>, is_due: Arc<Notify>) {
     loop {
         let Some(env) = link.upgrade().map(|link| link.store.env().clone()) else { return };
         tokio::select! {
             biased;
-            () = has_told.notified() => {}
+            () = is_due.notified() => {}
             () = env.runtime.sleep(ANNOUNCE_EVERY) => {}
         }
         let Some(link) = link.upgrade() else { return };

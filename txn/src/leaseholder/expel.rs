@@ -21,19 +21,23 @@ use crate::wire::{Gateway, NodeId};
 use crate::{CancelToken, TxnError};
 
 impl Leaseholder {
-    /// Expels the gateways whose stores are silent, and for whom somebody waits. Returns whether any gateway has sessions.
-    pub(super) async fn expel_the_silent(self: &Arc<Leaseholder>) -> bool {
-        let gateways = self.gateways.with_sessions();
-        for gateway in &gateways {
-            let is_silent = gateway.node != self.store.identity().store && self.store.is_silent(gateway.node);
-            if is_silent
-                && self.is_awaited(gateway.node)
-                && let Err(error) = self.expel(*gateway).await
+    /// The gateways that have sessions, and whose stores are silent.
+    pub(super) fn unsupported_gateways(&self) -> Vec<Gateway> {
+        let mut gateways = self.gateways.with_sessions();
+        let here = self.store.identity().store;
+        gateways.retain(|gateway| gateway.node != here && self.store.is_silent(gateway.node));
+        gateways
+    }
+
+    /// Expels those of them for whom somebody waits.
+    pub(super) async fn expel_the_silent(self: &Arc<Leaseholder>) {
+        for gateway in self.unsupported_gateways() {
+            if self.is_awaited(gateway.node)
+                && let Err(error) = self.expel(gateway).await
             {
                 tracing::debug!(node = gateway.node, %error, "a silent gateway keeps its locks for now");
             }
         }
-        !gateways.is_empty()
     }
 
     /// Whether others wait for `node`, at a row or at an object of the catalog.

@@ -15,6 +15,8 @@ struct Inner {
     /// Read timestamps by place; zero: free.
     pinned: Vec<Timestamp>,
     free: Vec<usize>,
+    /// The places of those that were [announced](LiveTxns::announce).
+    announced: Vec<usize>,
     /// Reads at or above it are promised to work; only rises.
     gc_threshold: Timestamp,
 }
@@ -72,8 +74,8 @@ impl LiveTxns {
         is_above
     }
 
-    /// Pins what another node's gateway announces as the oldest of its read timestamps (zero: none), as
-    /// far as it is not collected yet, in place of what it has announced before.
+    /// Pins the oldest of the read timestamps that are in use elsewhere, as at another node's gateway (zero: none), as
+    /// far as it is not collected yet, in place of what was announced before.
     pub fn announce(&self, pin: Option<Pin>, oldest: Timestamp) -> Option<Pin> {
         let mut inner = self.inner.lock();
         if oldest.is_zero() {
@@ -88,13 +90,24 @@ impl LiveTxns {
                 inner.pinned[pin.0] = ts;
                 Some(pin)
             }
-            None => Some(inner.insert(ts)),
+            None => {
+                let pin = inner.insert(ts);
+                inner.announced.push(pin.0);
+                Some(pin)
+            }
         }
     }
 
     /// The oldest read timestamp in use; zero: none.
     pub fn oldest(&self) -> Timestamp {
         self.inner.lock().oldest().unwrap_or(Timestamp::ZERO)
+    }
+
+    /// The same without those that were announced: passed on, they would keep one another for ever.
+    pub fn oldest_own(&self) -> Option<Timestamp> {
+        let inner = self.inner.lock();
+        let is_own = |(place, ts): &(usize, &Timestamp)| !ts.is_zero() && !inner.announced.contains(place);
+        inner.pinned.iter().enumerate().filter(is_own).map(|(_, ts)| *ts).min()
     }
 
     /// Whether no transaction is under way.
@@ -125,6 +138,7 @@ impl Inner {
 
     fn remove(&mut self, pin: Pin) {
         self.pinned[pin.0] = Timestamp::ZERO;
+        self.announced.retain(|place| *place != pin.0);
         self.free.push(pin.0);
     }
 
@@ -142,6 +156,16 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_was_announced_is_not_passed_on() {
+        let live = LiveTxns::default();
+        let announced = live.announce(None, Timestamp(10)).expect("pinned");
+        assert_eq!((live.oldest(), live.oldest_own()), (Timestamp(10), None));
+        live.unpin(announced);
+        let _in_its_place = live.pin_at(Timestamp(20));
+        assert_eq!(live.oldest_own(), Some(Timestamp(20)));
+    }
 
     #[test]
     fn the_oldest_pin_holds_the_threshold() {

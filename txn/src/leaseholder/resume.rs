@@ -38,6 +38,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::TxnId;
+use futures_util::future::OptionFuture;
 use prost::Message;
 use tokio::sync::mpsc;
 
@@ -55,6 +56,10 @@ use crate::{LockStrength, TxnError};
 /// A new leaseholder waits for gateways for so long.
 const PATIENCE: Duration = Duration::from_millis(50);
 
+/// And for one whose store is silent. Mostly that is dead, and this adds to the outage; but it may be the last leaseholder, which has stood still
+/// for a moment or waits for its disk.
+const PATIENCE_FOR_SILENT: Duration = Duration::from_millis(10);
+
 /// A session that a gateway has told of.
 pub type ToldSession = (Gateway, OpenSession);
 
@@ -71,9 +76,15 @@ impl Leaseholder {
         let (sender, mut answers) = mpsc::unbounded_channel();
         for node in nodes {
             let (link, sender, lease) = (Arc::clone(link), sender.clone(), self.lease.sequence);
+            let silent_for = self.store.is_silent(node).then(|| runtime.sleep(PATIENCE_FOR_SILENT));
             let ask = async move {
+                let answer = tokio::select! {
+                    biased;
+                    answer = link.ask_for_sessions(node, lease) => answer,
+                    Some(()) = OptionFuture::from(silent_for) => None,
+                };
                 // Nobody may wait any more.
-                let _ = sender.send(link.ask_for_sessions(node, lease).await);
+                let _ = sender.send(answer);
             };
             runtime.spawn("sessions of a gateway", Box::pin(ask));
         }

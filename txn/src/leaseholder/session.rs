@@ -109,7 +109,9 @@ impl Gateways {
         let mut over = Vec::new();
         if incarnation > entry.incarnation {
             let gone = Gateway { node, incarnation: entry.incarnation };
-            over = self.close(gone, std::mem::replace(entry, Known::new(incarnation)), live);
+            // It may go on reading at the same snapshot: nothing is to be collected before that is announced.
+            let next = Known { pin: entry.pin.take(), ..Known::new(incarnation) };
+            over = self.close(gone, std::mem::replace(entry, next), live);
         } else if incarnation < entry.incarnation || entry.is_gone {
             return None;
         }
@@ -134,12 +136,19 @@ impl Gateways {
         }
     }
 
-    /// Gateways that have something here and were not heard of since `nanos`.
-    pub fn silent_since(&self, nanos: u64) -> Vec<Gateway> {
+    /// Gateways that have sessions here and were not heard of since `nanos`.
+    pub fn silent_with_sessions(&self, nanos: u64) -> Vec<Gateway> {
+        self.silent_since(nanos, |known| !known.sessions.is_empty())
+    }
+
+    /// The same of those that have a snapshot here.
+    pub fn silent_with_snapshot(&self, nanos: u64) -> Vec<Gateway> {
+        self.silent_since(nanos, |known| known.pin.is_some())
+    }
+
+    fn silent_since(&self, nanos: u64, has_it: fn(&Known) -> bool) -> Vec<Gateway> {
         let known = self.known.lock();
-        let silent = known.iter().filter(|(_, known)| {
-            known.heard_nanos < nanos && (!known.sessions.is_empty() || known.pin.is_some())
-        });
+        let silent = known.iter().filter(|(_, known)| known.heard_nanos < nanos && has_it(known));
         silent.map(|(node, known)| Gateway { node: *node, incarnation: known.incarnation }).collect()
     }
 
@@ -169,7 +178,7 @@ impl Gateways {
         sessions.filter(|session| !session.has_called).map(|session| session.who.owner).collect()
     }
 
-    /// [`Gateways::gone`] of one that may not know it yet: what its reads need is kept until it is silent, or comes as another one.
+    /// [`Gateways::gone`] of one that may not know it yet: what its reads need is kept until it has been silent for long, or announces as another one.
     pub fn expel(&self, gateway: Gateway) -> Vec<Arc<Session>> {
         let mut known = self.known.lock();
         let entry = known.get_mut(&gateway.node).filter(|known| known.incarnation == gateway.incarnation);

@@ -30,6 +30,7 @@ use crate::closed::keep_closing;
 use crate::crews::Crew;
 use crate::db::Target;
 use crate::garbage::raise_thresholds;
+use crate::gateway::snapshots::keep_announced;
 use crate::sizing::{behind_catalog, keep_sized};
 use crate::survey::keep_surveying;
 use crate::{CancelToken, Db, TxnError};
@@ -46,8 +47,14 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The same while they have sessions, or commits over crews are under way.
 const LOOK_CLOSELY: Duration = Duration::from_millis(50);
 
+/// The same while one of them has sessions though its store is silent: whoever comes to wait for it is out of service.
+const LOOK_AT_SILENT: Duration = Duration::from_millis(10);
+
 /// A gateway that has something at the leaseholder and says nothing for so long is gone: it announces more often.
 pub const SILENCE: Duration = Duration::from_secs(2);
+
+/// Its snapshots keep nobody waiting, and stay readable for longer: a stall is not to fail who has read for hours.
+const SNAPSHOTS_KEPT: Duration = Duration::from_secs(60);
 
 /// For so long a new leaseholder may not know of all snapshots that other gateways read at.
 const UNKNOWING: Duration = Duration::from_secs(3);
@@ -214,7 +221,7 @@ pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(),
     let unfinished = recovery::recover(&leaseholder, &resume::with_intents(&told)).await?;
     let kept = store.thresholds().gc.max(Timestamp(1));
     db.went_on(leaseholder.go_on(told, unfinished)?);
-    let unknowing = if store.is_alone() { None } else { leaseholder.live.pin_at(kept).ok() };
+    let unknowing = if store.is_alone() { None } else { leaseholder.live.announce(None, kept) };
     let thresholds = raise_thresholds(Arc::downgrade(&leaseholder), db.config.clone());
     store.env().runtime.spawn("thresholds", Box::pin(thresholds));
     let closing = keep_closing(Arc::downgrade(&leaseholder), db.config.closed_lag_micros);
@@ -247,18 +254,28 @@ pub(crate) async fn begin(db: &Arc<Db>, crew: &Crew, lease: Lease) -> Result<(),
 
 /// Ends the sessions of gateways that have fallen silent, so that what they have locked is free.
 async fn look_after_gateways(leaseholder: Weak<Leaseholder>) {
-    // Sessions may have come with the lease.
-    let mut pause = LOOK_CLOSELY;
+    // Sessions may have come with the lease, also from a silent node.
+    let mut pause = LOOK_AT_SILENT;
     while let Some(leaseholder) = after(pause, &leaseholder).await {
         if leaseholder.faults.keep_the_dead {
             return;
         }
         let has_prepared = leaseholder.leave_prepared_of_silent();
-        let has_sessions = leaseholder.expel_the_silent().await;
-        pause = if has_prepared || has_sessions { LOOK_CLOSELY } else { LOOK_EVERY };
+        leaseholder.expel_the_silent().await;
+        pause = if !leaseholder.unsupported_gateways().is_empty() {
+            LOOK_AT_SILENT
+        } else if has_prepared || !leaseholder.gateways.with_sessions().is_empty() {
+            LOOK_CLOSELY
+        } else {
+            LOOK_EVERY
+        };
         let now = leaseholder.store.env().clock.monotonic_nanos();
-        for gateway in leaseholder.gateways.silent_since(now.saturating_sub(SILENCE.as_nanos() as u64)) {
+        let ago = |silence: Duration| now.saturating_sub(silence.as_nanos() as u64);
+        for gateway in leaseholder.gateways.silent_with_sessions(ago(SILENCE)) {
             tracing::warn!(node = gateway.node, "a gateway has fallen silent: its transactions are ended");
+            leaseholder.end_sessions(leaseholder.gateways.expel(gateway));
+        }
+        for gateway in leaseholder.gateways.silent_with_snapshot(ago(SNAPSHOTS_KEPT)) {
             leaseholder.gateway_gone(gateway);
         }
     }
@@ -266,7 +283,7 @@ async fn look_after_gateways(leaseholder: Weak<Leaseholder>) {
 
 /// Follows the leases of the node's store, until that or `db` is gone: of each crew by itself, so that none waits for another.
 pub(crate) async fn follow_all(db: Weak<Db>, mut changes: LeaseChanges) {
-    let mut surveys = false;
+    let (mut surveys, mut announces) = (false, false);
     loop {
         let Some(following) = db.upgrade() else { return };
         let store = following.store();
@@ -274,7 +291,12 @@ pub(crate) async fn follow_all(db: Weak<Db>, mut changes: LeaseChanges) {
             surveys = true;
             store.env().runtime.spawn("surveys", Box::pin(keep_surveying(Weak::clone(&db))));
         }
-        for crew in following.crews() {
+        let crews = following.crews();
+        if !announces && crews.len() > 1 {
+            announces = true;
+            store.env().runtime.spawn("lasting snapshots", Box::pin(keep_announced(Weak::clone(&db))));
+        }
+        for crew in crews {
             crew.link.keep_announcing();
             if crew.following.take() {
                 let task = follow(Weak::clone(&db), crew.captain, store.lease_changes());

@@ -1132,3 +1132,44 @@ fn a_commit_that_is_known_by_a_verdict_leaves_no_lock_behind_its_answer() {
         assert!(is_free(&worker, true).await);
     });
 }
+
+/// A store holds reads against the highest threshold of all its ranges, and so does a leaseholder that begins there.
+#[test]
+fn a_snapshot_outlives_a_vacuum_in_a_crew_that_it_is_not_read_in() {
+    for (gateway, moves) in (0..NODES).flat_map(|node| [(node, false), (node, true)]) {
+        let cluster = Cluster::new(gateway as u64, DbConfig::default());
+        cluster.run(async {
+            lead_apart(&cluster).await;
+            let db = cluster.db(gateway).expect("it runs");
+            let vacuum = async || {
+                super::put_again(&db, "m", "1").await.expect("put");
+                db.collect_garbage(&[(bytes("m"), bytes("n"))], &CancelToken::default()).await.expect("done");
+                cluster.sleep_ms(100).await;
+            };
+            // Nothing is collected at the beginning of a lease.
+            cluster.sleep_ms(4_000).await;
+            for key in ["a", "m"] {
+                super::put_again(&db, key, "1").await.expect("put");
+            }
+            let mut reader = db.begin(TxnOptions::default());
+            assert_eq!(reader.get(b"b").await.expect("get"), None);
+            let began = db.now().await.expect("now");
+            super::put_again(&db, "a", "2").await.expect("put");
+            for pause_ms in [900, 100, 3_000] {
+                cluster.sleep_ms(pause_ms).await;
+                vacuum().await;
+            }
+            if moves {
+                reader.make_lasting().await;
+                let next = (cluster.server_of(b"a", 1_000).await + 1) % NODES;
+                assert!(cluster.cede_key(b"a", next).await);
+                cluster.sleep_ms(100).await;
+            }
+            assert_eq!(reader.get(b"a").await.expect("get"), Some(bytes("1")), "at node {gateway}");
+            reader.commit().await.expect("it has only read");
+            cluster.sleep_ms(5_000).await;
+            vacuum().await;
+            assert!(db.store().thresholds().gc > began, "nothing holds it back any more");
+        });
+    }
+}

@@ -253,6 +253,35 @@ fn a_transaction_that_is_made_lasting_outlives_the_leases_of_its_own_node() {
     }
 }
 
+/// Its store loses the others' support, and with that the lease; its gateway answers all the time.
+#[test]
+fn a_transaction_outlives_a_sync_that_hangs_at_its_own_node() {
+    for seed in 0..10 {
+        let cluster = Cluster::new(seed, with_rows());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let db = cluster.db(leader).expect("it runs");
+            let other = cluster.db((leader + 1) % NODES).expect("it runs");
+            cluster.sleep_ms(1_000 + seed * 53).await;
+            let mut txn = db.begin(TxnOptions::default());
+            assert_eq!(txn.get_for_update(b"a").await.expect("free"), None);
+            txn.put(bytes("a"), bytes("1")).await.expect("put");
+            assert!(txn.make_lasting().await);
+            let disk = &cluster.machines[leader].env.disk;
+            disk.set_sync_nanos(1_200_000_000, 1_200_000_000);
+            let recovers = async {
+                cluster.sleep_ms(100).await;
+                disk.set_sync_nanos(100_000, 1_000_000);
+            };
+            let (written, ()) = futures_util::join!(put_again(&other, "b", "1"), recovers);
+            written.expect("put");
+            cluster.sleep_ms(4_000).await;
+            assert_ne!(cluster.leader(1_000).await, leader, "seed {seed}");
+            txn.commit().await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        });
+    }
+}
+
 /// Its snapshot stays readable, under this lease and the next, and what it has read still has to hold when it commits.
 #[test]
 fn a_transaction_that_is_made_lasting_keeps_its_snapshot_and_its_reads() {
@@ -1461,4 +1490,62 @@ fn intents_are_resolved_after_a_refusal_under_a_lease_that_goes_on() {
         cluster.sleep_ms(3_000).await;
         assert_nothing_is_left(&*machine.engine, &db);
     });
+}
+
+/// That it has not committed under the lease before can be told, though the markers of its first minutes would be gone.
+#[test]
+fn an_old_transaction_commits_while_the_leaseholder_dies() {
+    for is_sent in [false, true] {
+        let cluster = Cluster::new(1, DbConfig { marker_lag_micros: 4_000_000, ..DbConfig::default() });
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let db = cluster.db((leader + 1) % NODES).expect("it runs");
+            let mut txn = db.begin(TxnOptions::default());
+            assert_eq!(txn.get_for_update(b"a").await.expect("free"), None);
+            txn.put(bytes("a"), bytes("1")).await.expect("put");
+            let began = db.now().await.expect("now");
+            for _ in 0..10 {
+                put_again(&db, "b", "1").await.expect("put");
+                cluster.sleep_ms(1_000).await;
+            }
+            assert!(db.store().thresholds().marker > began);
+            // Where it is replicated the answer is lost.
+            cluster.network.set_link(id(leader), id((leader + 1) % NODES), delayed(10_000));
+            let dies = async {
+                if is_sent {
+                    cluster.sleep_ms(30).await;
+                }
+                cluster.crash(leader);
+            };
+            futures_util::join!(dies, txn.commit()).1.expect("it goes on, or is found");
+            assert_eq!(get(&db, "a").await.expect("get"), Some(bytes("1")));
+        });
+    }
+}
+
+/// Its sessions are over after two seconds. To forget its snapshots as soon would fail a reader of hours for a short stall.
+#[test]
+fn the_snapshot_of_a_silent_gateway_is_kept_for_a_minute() {
+    for (silent_ms, is_kept) in [(5_000, true), (65_000, false)] {
+        let cluster = Cluster::new(1, DbConfig::default());
+        cluster.run(async {
+            let leader = cluster.up().await;
+            let [leads, db] = [0, 1].map(|away| cluster.db((leader + away) % NODES).expect("it runs"));
+            put_again(&leads, "a", "1").await.expect("put");
+            let mut reader = db.begin(TxnOptions::default());
+            assert_eq!(reader.get(b"b").await.expect("get"), None);
+            put_again(&leads, "a", "2").await.expect("put");
+            cluster.isolate((leader + 1) % NODES);
+            cluster.sleep_ms(silent_ms).await;
+            leads.collect_all_garbage(&CancelToken::default()).await.expect("collect");
+            cluster.network.heal();
+            cluster.sleep_ms(2_000).await;
+            match reader.get(b"a").await {
+                Ok(found) => assert!(is_kept && found == Some(bytes("1"))),
+                Err(error) => {
+                    assert!(!is_kept && matches!(error, TxnError::SnapshotTooOld { .. }), "{error}")
+                }
+            }
+        });
+    }
 }
