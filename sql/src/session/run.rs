@@ -517,10 +517,10 @@ impl Session {
         {
             Box::pin(txn.txn.read_ts()).await?;
         }
-        // What it has failed for may be true of its plan alone.
         if let Err(error) = &batch {
             Box::pin(self.check_locked(error)).await?;
         }
+        // What it has failed for may be true of its plan alone.
         if batch.is_ok() || !self.cancel.is_canceled() {
             self.check_unlocked()?;
         }
