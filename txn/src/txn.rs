@@ -624,6 +624,8 @@ impl Txn {
         self.statement_start = self.read_seq;
         self.statement_has_read = false;
         match self.options.isolation {
+            // Nothing changes in the past, and the present is not what was asked for.
+            _ if self.options.as_of.is_some() => Ok(()),
             Isolation::ReadCommitted => {
                 self.wants_snapshot = true;
                 Ok(())
@@ -1316,9 +1318,12 @@ impl Txn {
             if as_of > now {
                 return Err(TxnError::Unavailable(format!("AS OF SYSTEM TIME {as_of} lies in the future")));
             }
-            let pin = self.live().pin_at(as_of);
-            let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: as_of, threshold })?;
-            self.pin = Some(pin);
+            // Behind a cursor's first read it is asked for once more ([`Txn::leave`]).
+            if self.pin.is_none() {
+                let pin = self.live().pin_at(as_of);
+                let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: as_of, threshold })?;
+                self.pin = Some(pin);
+            }
             self.drew_snapshot(as_of);
         } else if self.draws_there() {
             self.pin_something().await?;

@@ -545,6 +545,48 @@ fn reads_in_the_past_are_stable_until_they_are_collected() {
 }
 
 #[test]
+fn a_statement_that_begins_anew_stays_in_the_past() {
+    for isolation in [Isolation::Serializable, Isolation::RepeatableRead, Isolation::ReadCommitted] {
+        let world = World::new(9);
+        let db = world.open(DbConfig::default());
+        world.executor.run(async move {
+            set(&db, &[("a", "1")]).await;
+            let past = db.now().await.expect("now");
+            set(&db, &[("a", "2")]).await;
+            let mut txn = db.begin(TxnOptions { as_of: Some(past), ..options(isolation, 1) });
+            assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ");
+            txn.restart_statement().await.expect("the past does not change");
+            assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ", "{isolation:?}");
+            drop(txn);
+            db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
+            assert!(db.gc_threshold() > past, "{isolation:?}: nothing is pinned any more");
+        });
+    }
+}
+
+#[test]
+fn a_cursor_in_the_past_whose_function_has_statements_leaves_nothing_pinned() {
+    let world = World::new(9);
+    let db = world.open(DbConfig::default());
+    world.executor.run(async move {
+        set(&db, &[("a", "1")]).await;
+        let past = db.now().await.expect("now");
+        set(&db, &[("a", "2")]).await;
+        let mut txn = db.begin(TxnOptions { as_of: Some(past), ..options(Isolation::ReadCommitted, 1) });
+        let view = txn.view().await.expect("view");
+        let left = txn.enter(view);
+        assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ");
+        let around = txn.enter_statement(false);
+        txn.leave_statement(around);
+        txn.leave(left);
+        assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ");
+        drop(txn);
+        db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
+        assert!(db.gc_threshold() > past);
+    });
+}
+
+#[test]
 fn what_was_seen_under_a_lock_is_not_collected_when_the_snapshot_moves() {
     for isolation in [Isolation::Serializable, Isolation::ReadCommitted] {
         let world = World::new(10);
