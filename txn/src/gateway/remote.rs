@@ -49,6 +49,9 @@ const CANCEL_FOR: Duration = GRACE.saturating_mul(2);
 /// ([`crate::leaseholder::tenure`]).
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
 
+/// In the place of an announcement that may not have arrived: it differs from any, so that one is made again.
+const UNHEARD: (u64, u64) = (u64::MAX, u64::MAX);
+
 /// For so long a leaseholder is believed that has shown that it has the lease: less than it takes to replace one that is cut off.
 const BELIEVED_FOR: Duration = Duration::from_millis(200);
 
@@ -604,6 +607,7 @@ impl RemoteLeaseholder {
             let now = env.clock.monotonic_nanos();
             let since = *failing_since.get_or_insert(now);
             if now - since > PATIENCE.as_nanos() as u64 {
+                *self.announced.lock() = UNHEARD;
                 return Err(unknown.map_or(Failed::NotSent(reason), Failed::Unknown));
             }
             // Who is elected, or has gathered, is about to serve, and nothing tells when it does.

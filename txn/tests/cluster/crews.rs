@@ -1173,3 +1173,27 @@ fn a_snapshot_outlives_a_vacuum_in_a_crew_that_it_is_not_read_in() {
         });
     }
 }
+
+/// A gateway that waits for an answer at one leaseholder counts as alive at all of that node.
+#[test]
+fn the_end_of_a_snapshot_is_told_again_where_nobody_has_heard_of_it() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let leader = cluster.up().await;
+        cluster.split_apart(&bytes("m"), leader).await;
+        let [leads, db] = [0, 1].map(|away| cluster.db((leader + away) % NODES).expect("it runs"));
+        put_all(&leads, Isolation::ReadCommitted, "1").await.expect("commit");
+        let mut reader = db.begin(TxnOptions::default());
+        reader.get(b"m").await.expect("get");
+        let read = db.now().await.expect("now");
+        put_all(&leads, Isolation::ReadCommitted, "2").await.expect("commit");
+        cluster.sleep_ms(1_000).await;
+        cluster.isolate((leader + 1) % NODES);
+        drop(reader);
+        cluster.sleep_ms(30_000).await;
+        cluster.network.heal();
+        cluster.sleep_ms(15_000).await;
+        leads.collect_garbage(&[(bytes("m"), bytes("n"))], &CancelToken::default()).await.expect("collect");
+        assert!(leads.gc_threshold() > read, "it is not left to the minute of silence, which any frame ends");
+    });
+}
