@@ -753,7 +753,8 @@ pub fn clock_too_far_ahead() -> TxnError {
 }
 
 /// Tells the leaseholder, while this gateway has nothing to ask, that it lives and what it reads: a leaseholder that
-/// has changed does not know. That nothing is read any more is told once. The answer says which sessions it has taken up.
+/// has changed does not know. That nothing is read any more is told once, and again where a request was given up ([`UNHEARD`]).
+/// The answer says which sessions it has taken up.
 async fn announce(link: Weak<RemoteLeaseholder>, is_due: Arc<Notify>) {
     loop {
         let Some(env) = link.upgrade().map(|link| link.store.env().clone()) else { return };
