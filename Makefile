@@ -62,7 +62,7 @@ simulation: suite ## 500 seeds of one node, each with at least 1,000 commits and
 	$(BUILT)/cairn-jepsen cluster $(CATCH) --apart --seed 1 --seeds 6 --twice 1 --quiet
 
 jepsen: setup ## a long simulation (SEED=first SEEDS=number), then a cluster of processes (FAULTS=number GAP_MS=longest): jepsen-out
-	.ci/cargo build --release -p cairn-server -p cairn-jepsen
+	.ci/cargo build --release -p cairn-jepsen
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen sim --seed $(SEED) --seeds $(SEEDS) --twice $(SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet

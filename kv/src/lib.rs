@@ -15,6 +15,7 @@ pub mod error;
 pub mod gc;
 pub mod growth;
 pub mod hlc;
+mod injected_bugs;
 pub mod local_keys;
 pub mod mvcc;
 pub mod seam;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::hlc::Hlc;
 use cairn_kv::seam::{Channel, Clock, Disk, Env, NodeId};
-use cairn_kv::{Result, Timestamp};
+use cairn_kv::{Result, Timestamp, injected};
 use futures_util::FutureExt;
 use parking_lot::RwLock;
 use prost::Message as _;
@@ -154,7 +154,7 @@ pub(crate) async fn begin_terms(
     if is_whole {
         terms.has_all_keys();
     }
-    file.write(&terms.keep(), config.faults.skip_support_sync).await?;
+    file.write(&terms.keep(), injected!(config.faults, skip_support_sync)).await?;
     Ok((file, terms))
 }
 
@@ -300,7 +300,7 @@ async fn change_terms(
     let after = terms.keep();
     if after != before {
         let faults = inner.config.faults;
-        let written = file.write(&after, faults.skip_support_sync).await;
+        let written = file.write(&after, injected!(faults, skip_support_sync)).await;
         written.map_err(|error| format!("the support file: {error}"))?;
     }
     *inner.cluster.terms.write() = terms;

@@ -27,7 +27,7 @@ use cairn_kv::effects::Effects;
 use cairn_kv::growth::Growth;
 use cairn_kv::seam::{BoxFuture, NodeId};
 use cairn_kv::thresholds::Thresholds;
-use cairn_kv::{Result, Timestamp};
+use cairn_kv::{Result, Timestamp, injected};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::eraftpb::{self, Entry, EntryType, HardState};
@@ -849,7 +849,8 @@ impl Core {
             let written = replica.raw.store().hard_state();
             // A range that a split has made begins in a term for which nobody was elected.
             let is_new = written.term == 0;
-            let has_others = replica.peers().next().is_some() && !inner.config.faults.forget_commits;
+            let has_others =
+                replica.peers().next().is_some() && !injected!(inner.config.faults, forget_commits);
             let commits =
                 !entries.is_empty() && (has_others || is_new) && *written != replica.raw.raft.hard_state();
             let recorded = rd.hs().cloned().or_else(|| commits.then(|| replica.raw.raft.hard_state()));

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use cairn_kv::Result;
 use cairn_kv::seam::{Channel, NodeId};
+use cairn_kv::{Result, injected};
 use prost::Message as _;
 use raft::eraftpb::{self, Entry, EntryType, MessageType};
 
@@ -166,7 +166,7 @@ impl Core {
             let start = &early.sent.start;
             let waits = !start.is_empty()
                 && inner.ranges().find(start).is_some()
-                && !inner.config.faults.overlapping_snapshots;
+                && !injected!(inner.config.faults, overlapping_snapshots);
             if let Some(other) = inner.ranges().find(start).filter(|other| waits && other.start == *start) {
                 // No split makes a range begin where another one does: one of them was taken in.
                 self.ask_whether_it_is(other.range);

@@ -22,7 +22,7 @@ use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{Cf, Engine, SharedEngine};
 use cairn_kv::seam::{self, Runtime};
 use cairn_kv::thresholds::{FilterThresholds, Thresholds};
-use cairn_kv::{Error, Result, local_keys};
+use cairn_kv::{Error, Result, injected, local_keys};
 use parking_lot::Mutex;
 
 use crate::RangeId;
@@ -168,13 +168,13 @@ impl Inner {
         self.flush.memory_checked_at.store(0, Ordering::Relaxed);
 
         let mut filter = filter_thresholds(&*self.engine)?;
-        if faults.truncate_before_flush {
+        if injected!(faults, truncate_before_flush) {
             self.truncate(read_applied(&*self.engine, false)?, Vec::new()).await?;
         }
         let ended = std::mem::take(&mut *self.flush.done.lock());
         flush_engine(&*self.env.runtime, &self.engine).await?;
         let flushed = read_applied(&*self.engine, true)?;
-        if faults.filter_ahead_of_threshold {
+        if injected!(faults, filter_ahead_of_threshold) {
             let ahead = self.hlc.last();
             filter = Thresholds { gc: ahead, tombstone: ahead, marker: ahead }.into();
         }

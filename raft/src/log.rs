@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use cairn_kv::seam::{Disk, Rng};
-use cairn_kv::{Error, Result, Timestamp};
+use cairn_kv::{Error, Result, Timestamp, injected};
 use parking_lot::RwLock;
 
 use crate::RangeId;
@@ -114,9 +114,9 @@ impl Log {
     ) -> Result<Option<(Log, Recovered)>> {
         let live = LiveSegments::default();
         let mut replay = Replay::new(Arc::clone(&live));
-        let scan = scan(&*disk, faults.accept_torn_tail, &mut |segment, offset, _, body| {
+        let scan = scan(&*disk, injected!(faults, accept_torn_tail), &mut |segment, offset, _, body| {
             live.files.write().entry(segment.header.sequence).or_insert_with(|| segment.clone());
-            replay.record(segment, offset, body, faults.accept_torn_tail, applied)
+            replay.record(segment, offset, body, injected!(faults, accept_torn_tail), applied)
         })?;
         let Some(scan) = scan else {
             return Ok(None);
@@ -131,7 +131,7 @@ impl Log {
         if scan.end + BLOCK <= scan.segment.capacity {
             file.write_at(scan.end, &[0; BLOCK as usize])?;
         }
-        if !faults.skip_sync {
+        if !injected!(faults, skip_sync) {
             file.sync().await?;
             disk.sync_dir().await?;
         }
@@ -189,7 +189,7 @@ impl Log {
         self.begin_write()?;
         assert!(self.fits(record.padded_len()), "the caller rolls when a record does not fit");
         let bytes = record.seal(RecordKind::Batch, self.next_number, self.active.header.salt);
-        if self.faults.skip_sync {
+        if injected!(self.faults, skip_sync) {
             self.active.file.write_at(self.offset, bytes)?;
         } else {
             self.active.file.write_synced(self.offset, bytes).await?;
@@ -275,7 +275,7 @@ async fn open_segment(
     file.write_at(0, &header.encode())?;
     let record = checkpoint.seal(RecordKind::Checkpoint, header.first_number, header.salt);
     file.write_at(BLOCK, record)?;
-    if !faults.skip_sync {
+    if !injected!(faults, skip_sync) {
         file.sync().await?;
     }
     disk.rename(&from, &live_name(header.sequence))?;
@@ -299,7 +299,7 @@ pub struct Scan {
 pub type Visit<'a> = dyn FnMut(&Segment, u64, &RecordHeader, &[u8]) -> Result<()> + 'a;
 
 /// Reads the log of `disk` in order without changing anything. `None`: there is no log. Corruption
-/// is an error that names file and offset. `accept_torn` is [`Faults::accept_torn_tail`].
+/// is an error that names file and offset. `accept_torn` is the injected bug `accept_torn_tail`.
 pub fn scan(disk: &dyn Disk, accept_torn: bool, visit: &mut Visit<'_>) -> Result<Option<Scan>> {
     let live = segment::list(disk)?.live;
     for pair in live.windows(2) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use cairn_kv::engine::{Cf, Engine, SharedEngine, WriteBatch};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::seam::{Env, NodeId, Rng};
-use cairn_kv::{Error, Result, Timestamp, encoding, local_keys};
+use cairn_kv::{Error, Result, Timestamp, encoding, injected, local_keys};
 use prost::Message as _;
 
 use crate::RangeId;
@@ -82,7 +82,7 @@ pub(crate) async fn open(
 
     // The engine holds flushed state only, so far.
     engine.set_filter_thresholds(filter_thresholds(&*engine)?);
-    let floor = if faults.hlc_back_after_restart { Timestamp::ZERO } else { recovered.hlc_bound };
+    let floor = if injected!(faults, hlc_back_after_restart) { Timestamp::ZERO } else { recovered.hlc_bound };
     let markers = recovered.markers.clone();
     let together = bring_together(log.live(), recovered, &local, faults)?;
     let replicas = &together.replicas;

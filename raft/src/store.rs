@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::Effects;
 use cairn_kv::engine::{Cf, SharedEngine};
 use cairn_kv::growth::Growth;
@@ -15,6 +14,7 @@ use cairn_kv::local_keys;
 use cairn_kv::seam::{BoxFuture, Env, NodeId};
 use cairn_kv::thresholds::Thresholds;
 use cairn_kv::version::in_span;
+use cairn_kv::{Timestamp, injected};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 
@@ -118,60 +118,62 @@ impl Default for Founding {
     }
 }
 
-/// Bugs planted on purpose, for tests that prove that the simulator finds them. For tests only.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
-    /// The log is written but never synced.
-    pub skip_sync: bool,
-    /// Promises of support are made before they are durable, and a restarted store goes by what was kept of them alone.
-    pub skip_support_sync: bool,
-    /// A proposal is answered when it is in the leader's hands, whoever else has it.
-    pub answer_before_quorum: bool,
-    /// What is closed is taken for complete before the entry that goes with it is applied.
-    pub close_early: bool,
-    /// A restart forgets the HLC's durable bound, and is not reminded by what it applies again.
-    pub hlc_back_after_restart: bool,
-    /// The log is truncated behind what is applied, flushed or not.
-    pub truncate_before_flush: bool,
-    /// A leader serves reads for as long as it believes to lead.
-    pub serve_beyond_support: bool,
-    /// Replicas campaign and vote whatever their stores have promised.
-    pub ignore_promises: bool,
-    /// A restarted store votes at once, as if its earlier life had promised nothing.
-    pub free_after_restart: bool,
-    /// A leader that has told another to take over serves on until it hears from it.
-    pub serve_after_ceding: bool,
-    /// A new leader serves under the lease of an earlier term.
-    pub lease_of_older_term: bool,
-    /// A leader counts its followers by the voters that its term began with.
-    pub keep_old_voters: bool,
-    /// What is committed is not recorded with entries.
-    pub forget_commits: bool,
-    /// A replica that leads no longer hands what was proposed to it to whoever does, and a command applies whatever
-    /// lease it was evaluated under.
-    pub forward_proposals: bool,
-    /// A leader proposes each command again a little later, and a command applies however often it comes.
-    pub propose_twice: bool,
-    /// A command applies where it was proposed, though a split has given its keys to another range.
-    pub cross_splits: bool,
-    /// A store takes the lease of a captain, and with it its crew, whoever leads the others.
-    pub lead_apart: bool,
-    /// Who splits a range apart goes on under the lease that stood for its keys before.
-    pub keep_lease_apart: bool,
-    /// A captain's lease is taken by who has not heard of ranges that have joined its crew.
-    pub ignore_roll: bool,
-    /// A range takes commands on while a merge is under way that ends it.
-    pub merge_unfrozen: bool,
-    /// A store wants a snapshot of a range, and puts it in place, whatever other replicas have some of its keys.
-    pub overlapping_snapshots: bool,
-    /// A snapshot leaves the superseded versions out.
-    pub snapshot_without_history: bool,
-    /// A snapshot is ingested without a marker that has recovery do it again.
-    pub no_redo_marker: bool,
-    /// Recovery takes a torn last record for a whole one.
-    pub accept_torn_tail: bool,
-    /// Compaction filters run on a threshold that is not replicated, let alone flushed.
-    pub filter_ahead_of_threshold: bool,
+cairn_kv::bug_switches! {
+    /// Bugs planted on purpose, for tests that prove that the simulator finds them. For tests only.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct Faults {
+        /// The log is written but never synced.
+        pub skip_sync: bool,
+        /// Promises of support are made before they are durable, and a restarted store goes by what was kept of them alone.
+        pub skip_support_sync: bool,
+        /// A proposal is answered when it is in the leader's hands, whoever else has it.
+        pub answer_before_quorum: bool,
+        /// What is closed is taken for complete before the entry that goes with it is applied.
+        pub close_early: bool,
+        /// A restart forgets the HLC's durable bound, and is not reminded by what it applies again.
+        pub hlc_back_after_restart: bool,
+        /// The log is truncated behind what is applied, flushed or not.
+        pub truncate_before_flush: bool,
+        /// A leader serves reads for as long as it believes to lead.
+        pub serve_beyond_support: bool,
+        /// Replicas campaign and vote whatever their stores have promised.
+        pub ignore_promises: bool,
+        /// A restarted store votes at once, as if its earlier life had promised nothing.
+        pub free_after_restart: bool,
+        /// A leader that has told another to take over serves on until it hears from it.
+        pub serve_after_ceding: bool,
+        /// A new leader serves under the lease of an earlier term.
+        pub lease_of_older_term: bool,
+        /// A leader counts its followers by the voters that its term began with.
+        pub keep_old_voters: bool,
+        /// What is committed is not recorded with entries.
+        pub forget_commits: bool,
+        /// A replica that leads no longer hands what was proposed to it to whoever does, and a command applies whatever
+        /// lease it was evaluated under.
+        pub forward_proposals: bool,
+        /// A leader proposes each command again a little later, and a command applies however often it comes.
+        pub propose_twice: bool,
+        /// A command applies where it was proposed, though a split has given its keys to another range.
+        pub cross_splits: bool,
+        /// A store takes the lease of a captain, and with it its crew, whoever leads the others.
+        pub lead_apart: bool,
+        /// Who splits a range apart goes on under the lease that stood for its keys before.
+        pub keep_lease_apart: bool,
+        /// A captain's lease is taken by who has not heard of ranges that have joined its crew.
+        pub ignore_roll: bool,
+        /// A range takes commands on while a merge is under way that ends it.
+        pub merge_unfrozen: bool,
+        /// A store wants a snapshot of a range, and puts it in place, whatever other replicas have some of its keys.
+        pub overlapping_snapshots: bool,
+        /// A snapshot leaves the superseded versions out.
+        pub snapshot_without_history: bool,
+        /// A snapshot is ingested without a marker that has recovery do it again.
+        pub no_redo_marker: bool,
+        /// Recovery takes a torn last record for a whole one.
+        pub accept_torn_tail: bool,
+        /// Compaction filters run on a threshold that is not replicated, let alone flushed.
+        pub filter_ahead_of_threshold: bool,
+    }
 }
 
 /// The right to serve a range.
@@ -455,7 +457,9 @@ impl Store {
 
     fn serves_until(&self, range: RangeId, lease: Lease) -> Timestamp {
         match self.inner.leases.read().get(&range) {
-            Some((held, _)) if *held == lease && self.inner.config.faults.serve_beyond_support => {
+            Some((held, _))
+                if *held == lease && injected!(self.inner.config.faults, serve_beyond_support) =>
+            {
                 Timestamp::MAX
             }
             Some((held, fortification)) if *held == lease => match fortification.until() {

@@ -41,7 +41,7 @@ use cairn_kv::engine::Engine;
 use cairn_kv::growth::Growth;
 use cairn_kv::seam::NodeId;
 use cairn_kv::thresholds::Thresholds;
-use cairn_kv::{Result, Timestamp};
+use cairn_kv::{Result, Timestamp, injected};
 
 use crate::RangeId;
 use crate::command::{RangeDescriptor, Roll};
@@ -175,14 +175,14 @@ impl Core {
 
     /// Whether this store has the leases of all ranges of a crew but the captain, and nobody else has one at `start`.
     pub(crate) fn holds_all_others(&self, inner: &Inner, captain: RangeId, start: Timestamp) -> bool {
-        if inner.config.faults.lead_apart {
+        if injected!(inner.config.faults, lead_apart) {
             return true;
         }
         let is_held = |replica: &Replica| {
             replica.lease().is_some() && replica.is_at_rest() && is_supported(inner, replica, start)
         };
         let mut others = self.crew(captain).filter(|replica| !replica.is_captain());
-        let roll = self.roll_of(captain).filter(|_| !inner.config.faults.ignore_roll);
+        let roll = self.roll_of(captain).filter(|_| !injected!(inner.config.faults, ignore_roll));
         others.all(is_held)
             && has_crew(inner, captain, roll)
             && roll.is_none_or(|roll| roll.is_known_by(&inner.known()))
@@ -213,7 +213,7 @@ impl Core {
             let reason = format!("lease {} is not in force here", lease.sequence);
             return Err(ProposeError::Unavailable(reason));
         }
-        if !inner.config.faults.keep_lease_apart {
+        if !injected!(inner.config.faults, keep_lease_apart) {
             self.touch(captain).expect("it is led here").gives_lease_up();
             self.leadership_changed(inner, captain);
         }

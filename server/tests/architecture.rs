@@ -42,6 +42,22 @@ fn dependencies_point_down() {
     assert_eq!(members, layers, "every crate has its place in the order");
 }
 
+/// Tests always build with the `injected-bugs` feature, so the compiler does not check this.
+#[test]
+fn the_server_builds_without_injected_bugs() {
+    for name in ["raft", "txn", "sql", "server"] {
+        let text = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
+        let manifest: toml::Table = toml::from_str(&text).unwrap();
+        assert!(!manifest["dependencies"].to_string().contains("injected-bugs"), "{name}");
+        for (path, text) in sources(&root().join(name).join("src")) {
+            for (number, line) in production_lines(&text) {
+                let reads_switch = contains_path(line, "faults.") || contains_path(line, "faults().");
+                assert!(!reads_switch, "{}:{number}: use injected!", path.display());
+            }
+        }
+    }
+}
+
 /// What only the seams' implementations may use, with the reason.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("std::time::Instant", "the monotonic clock: use Clock"),

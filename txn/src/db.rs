@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::Load;
 use cairn_kv::seam::BoxFuture;
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Boundary, RangeId, Store};
 use futures_util::future::{join_all, try_join_all};
@@ -84,67 +84,69 @@ pub struct DbConfig {
     pub faults: Faults,
 }
 
-/// Parts of the transaction protocol that a test can switch off, to see that its checks notice.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
-    /// A transaction whose timestamp moves does not look at what it has read again.
-    pub no_refresh: bool,
-    /// Where was written last is not remembered.
-    pub forget_writes: bool,
-    /// Reads are not recorded: writes can take effect below them.
-    pub no_timestamp_cache: bool,
-    /// A commit does not look whether what it locked or read and overwrites is still the newest.
-    pub no_validation: bool,
-    /// What was seen under locks that go before the transaction ends is not remembered as read.
-    pub forget_released: bool,
-    /// A READ COMMITTED transaction keeps its first snapshot for all of its statements.
-    pub one_snapshot: bool,
-    /// Reads do not look for what is committed and not resolved yet.
-    pub blind_to_unresolved: bool,
-    /// What is written where all was deleted is not told to those who remember that.
-    pub deaf_gaps: bool,
-    /// A key that a row refers to is read as any other: at the snapshot, once, without a lock.
-    pub blind_references: bool,
-    /// Bulk does not look whether the keys that it inserts are taken.
-    pub blind_bulk: bool,
-    /// A leaseholder does not ask whether its lease lasts before it tells what it has read.
-    pub serve_after_tenure: bool,
-    /// A gateway draws the snapshots of remote transactions from its own clock.
-    pub own_snapshots: bool,
-    /// A gateway tells a new leaseholder of sessions that others may have had the locks of meanwhile.
-    pub resume_unsure: bool,
-    /// Of a commit over several ranges only the first key is made visible.
-    pub half_commits: bool,
-    /// A range that a split has made knows nothing of what was read before.
-    pub forget_reads_at_split: bool,
-    /// Some commands go to the first range, whatever was split ([`cairn_raft::Faults::cross_splits`]).
-    pub stale_ranges: bool,
-    /// A leaseholder does not look whether a commit took effect under an earlier lease whose session goes on.
-    pub resume_unasked: bool,
-    /// The rest of a scan is read from a node's own replicas whether or not they have all of it yet.
-    pub read_behind: bool,
-    /// A SQL transaction that is run again after a conflict does not look whether it answers as before.
-    pub blind_replay: bool,
-    /// A leaseholder serves other nodes' gateways whatever keys they ask for, also those that were split apart from its own.
-    pub any_keys: bool,
-    /// Stamps of reads count under whatever lease they were taken.
-    pub old_stamps: bool,
-    /// What gateways that have fallen silent have at a leaseholder stays there.
-    pub keep_the_dead: bool,
-    /// Readers pass the intents of a commit over crews as if they had pushed it, of which the anchor knows nothing.
-    pub push_prepared: bool,
-    /// An anchor that has no record of a transaction yet says that it has failed, and goes on with it.
-    pub answer_undecided: bool,
-    /// A snapshot that was drawn at one crew's leaseholder is read at any other, whatever its clock shows.
-    pub one_clock: bool,
-    /// Other crews than the first one are not told of a commit into the watched span.
-    pub unwarned_crews: bool,
-    /// Of a commit over several crews, whoever has lost its coordinator takes it for aborted, without having asked.
-    pub abort_unasked: bool,
-    /// The same for committed.
-    pub commit_unasked: bool,
-    /// Who has said that a staging transaction lacks an intent, or its record, lays it all the same.
-    pub late_intents: bool,
+cairn_kv::bug_switches! {
+    /// Parts of the transaction protocol that a test can switch off, to see that its checks notice.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct Faults {
+        /// A transaction whose timestamp moves does not look at what it has read again.
+        pub no_refresh: bool,
+        /// Where was written last is not remembered.
+        pub forget_writes: bool,
+        /// Reads are not recorded: writes can take effect below them.
+        pub no_timestamp_cache: bool,
+        /// A commit does not look whether what it locked or read and overwrites is still the newest.
+        pub no_validation: bool,
+        /// What was seen under locks that go before the transaction ends is not remembered as read.
+        pub forget_released: bool,
+        /// A READ COMMITTED transaction keeps its first snapshot for all of its statements.
+        pub one_snapshot: bool,
+        /// Reads do not look for what is committed and not resolved yet.
+        pub blind_to_unresolved: bool,
+        /// What is written where all was deleted is not told to those who remember that.
+        pub deaf_gaps: bool,
+        /// A key that a row refers to is read as any other: at the snapshot, once, without a lock.
+        pub blind_references: bool,
+        /// Bulk does not look whether the keys that it inserts are taken.
+        pub blind_bulk: bool,
+        /// A leaseholder does not ask whether its lease lasts before it tells what it has read.
+        pub serve_after_tenure: bool,
+        /// A gateway draws the snapshots of remote transactions from its own clock.
+        pub own_snapshots: bool,
+        /// A gateway tells a new leaseholder of sessions that others may have had the locks of meanwhile.
+        pub resume_unsure: bool,
+        /// Of a commit over several ranges only the first key is made visible.
+        pub half_commits: bool,
+        /// A range that a split has made knows nothing of what was read before.
+        pub forget_reads_at_split: bool,
+        /// Some commands go to the first range, whatever was split ([`cairn_raft::Faults::cross_splits`]).
+        pub stale_ranges: bool,
+        /// A leaseholder does not look whether a commit took effect under an earlier lease whose session goes on.
+        pub resume_unasked: bool,
+        /// The rest of a scan is read from a node's own replicas whether or not they have all of it yet.
+        pub read_behind: bool,
+        /// A SQL transaction that is run again after a conflict does not look whether it answers as before.
+        pub blind_replay: bool,
+        /// A leaseholder serves other nodes' gateways whatever keys they ask for, also those that were split apart from its own.
+        pub any_keys: bool,
+        /// Stamps of reads count under whatever lease they were taken.
+        pub old_stamps: bool,
+        /// What gateways that have fallen silent have at a leaseholder stays there.
+        pub keep_the_dead: bool,
+        /// Readers pass the intents of a commit over crews as if they had pushed it, of which the anchor knows nothing.
+        pub push_prepared: bool,
+        /// An anchor that has no record of a transaction yet says that it has failed, and goes on with it.
+        pub answer_undecided: bool,
+        /// A snapshot that was drawn at one crew's leaseholder is read at any other, whatever its clock shows.
+        pub one_clock: bool,
+        /// Other crews than the first one are not told of a commit into the watched span.
+        pub unwarned_crews: bool,
+        /// Of a commit over several crews, whoever has lost its coordinator takes it for aborted, without having asked.
+        pub abort_unasked: bool,
+        /// The same for committed.
+        pub commit_unasked: bool,
+        /// Who has said that a staging transaction lacks an intent, or its record, lays it all the same.
+        pub late_intents: bool,
+    }
 }
 
 impl Default for DbConfig {
@@ -381,7 +383,7 @@ impl Db {
             return refusal(&self.store, None);
         };
         if let Some(Request { gateway, body: Some(Body::Tell(tell)), .. }) = &request {
-            return crew.link.tell(gateway.node, tell.lease, self.config.faults.resume_unsure);
+            return crew.link.tell(gateway.node, tell.lease, injected!(self.config.faults, resume_unsure));
         }
         let leaseholder = match crew.leaseholder() {
             None => crew.due_leaseholder().await,

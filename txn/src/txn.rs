@@ -9,9 +9,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{SeqNum, TxnId};
 use cairn_kv::version::in_span;
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::RangeId;
 use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::join_all;
@@ -435,7 +435,7 @@ impl Txn {
         (self.statement_has_read, self.is_of_one_row) = (false, false);
         if self.options.isolation == Isolation::ReadCommitted
             && self.options.as_of.is_none()
-            && (self.read_ts.is_zero() || !self.db.config.faults.one_snapshot)
+            && (self.read_ts.is_zero() || !injected!(self.db.config.faults, one_snapshot))
         {
             self.wants_snapshot = true;
         }
@@ -1000,7 +1000,7 @@ impl Txn {
             return Ok(());
         }
         // What was seen under a lock that goes is read from then on; zero: it need not be remembered.
-        let remembers = self.remembers_reads() && !self.db.config.faults.forget_released;
+        let remembers = self.remembers_reads() && !injected!(self.db.config.faults, forget_released);
         let read_ts = if remembers { self.read_ts } else { Timestamp::ZERO };
         let Parts { participant, asking, locks, earlier_reads, .. } = self.parts();
         participant.let_go(&asking, locks, released, read_ts, earlier_reads).await
@@ -1348,7 +1348,7 @@ impl Txn {
 
     /// Whether a leaseholder elsewhere draws its snapshots: it knows what was acknowledged before.
     fn draws_there(&self) -> bool {
-        let draws = self.options.as_of.is_none() && !self.db.config.faults.own_snapshots;
+        let draws = self.options.as_of.is_none() && !injected!(self.db.config.faults, own_snapshots);
         self.participant.is_there()
             && draws
             && (!self.db.is_apart() || self.wants_snapshot && !self.draws_at_all())

@@ -5,7 +5,7 @@ use cairn_kv::effects::{Applier, Effects, ThresholdUpdate};
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::thresholds::{self, Thresholds};
-use cairn_kv::{Error, Result, Timestamp};
+use cairn_kv::{Error, Result, Timestamp, injected};
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
 
@@ -240,7 +240,7 @@ impl Replica {
         };
         // Before it, too, so that what is drawn here later lies above every commit that is visible here.
         let committed = highest_commit(effects);
-        if !self.faults.hlc_back_after_restart {
+        if !injected!(self.faults, hlc_back_after_restart) {
             hlc.observe(committed);
         }
         self.content.committed = self.content.committed.max(committed);
@@ -250,9 +250,9 @@ impl Replica {
 
     /// R7: a command applies only under the lease it was evaluated under and only once.
     pub(super) fn admits(&self, lease_sequence: u64, lease_index: u64) -> bool {
-        self.faults.forward_proposals
+        injected!(self.faults, forward_proposals)
             || lease_sequence == self.state.lease_sequence
-                && (lease_index > self.state.lease_index || self.faults.propose_twice)
+                && (lease_index > self.state.lease_index || injected!(self.faults, propose_twice))
     }
 }
 

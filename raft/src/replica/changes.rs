@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::Cf;
 use cairn_kv::seam::NodeId;
-use cairn_kv::{Error, Result, Timestamp, local_keys};
+use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
@@ -190,7 +190,7 @@ impl Replica {
     /// After changes of replicas were applied: the leader counts its followers by the new voters. Gives those that
     /// are gone, with their stores.
     pub(crate) fn settle_members(&mut self, terms: &Terms) -> Vec<(u64, NodeId)> {
-        if !self.faults.keep_old_voters
+        if !injected!(self.faults, keep_old_voters)
             && let Some((_, fortification)) = &mut self.leadership
         {
             let stores = self.peers.values().copied();

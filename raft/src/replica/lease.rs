@@ -2,7 +2,7 @@
 //! [`crate::fortify`], and which one stands for a crew in [`crate::together`].
 
 use cairn_kv::seam::NodeId;
-use cairn_kv::{Error, Result, Timestamp};
+use cairn_kv::{Error, Result, Timestamp, injected};
 use raft::eraftpb::Entry;
 
 use super::{Outcome, Replica, tell};
@@ -33,7 +33,7 @@ impl Replica {
         let serves = self.leads()
             && self.state.lease_sequence > 0
             && !self.has_ceded()
-            && (self.leasing.granted_in == self.raw.raft.term || self.faults.lease_of_older_term)
+            && (self.leasing.granted_in == self.raw.raft.term || injected!(self.faults, lease_of_older_term))
             && self.state.lease_holder == self.id;
         serves.then_some(Lease {
             sequence: self.state.lease_sequence,

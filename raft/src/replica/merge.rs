@@ -33,7 +33,7 @@ use cairn_kv::effects::Applier;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::growth::Growth;
 use cairn_kv::hlc::Hlc;
-use cairn_kv::{Error, Result, Timestamp, local_keys};
+use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use prost::Message as _;
 use raft::StateRole;
 
@@ -254,7 +254,8 @@ impl Core {
         let replica = self.touch(left).expect("it was looked at");
         let encode = |sequence, index| encode_merge(sequence, index, &merge);
         if let Some((index, term)) = replica.propose_bounds(encode, reply) {
-            self.touch(right).expect("it was looked at").is_frozen = !inner.config.faults.merge_unfrozen;
+            self.touch(right).expect("it was looked at").is_frozen =
+                !injected!(inner.config.faults, merge_unfrozen);
             self.merges.push(Merging { left, right, index, term });
         }
     }

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use cairn_kv::growth::Growth;
 use cairn_kv::seam::NodeId;
-use cairn_kv::{Error, Result, Timestamp, local_keys};
+use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
 
@@ -292,7 +292,7 @@ impl Replica {
                     return Ok(());
                 }
             }
-            MessageType::MsgPropose if self.faults.forward_proposals && self.leads() => {}
+            MessageType::MsgPropose if injected!(self.faults, forward_proposals) && self.leads() => {}
             // Forwarded proposals among them (R7).
             _ => return Ok(()),
         }
@@ -412,7 +412,7 @@ impl Replica {
 
     /// What is closed here since this was last asked.
     pub(crate) fn takes_closed(&mut self) -> Option<Timestamp> {
-        self.closing.take(if self.faults.close_early { u64::MAX } else { self.state.index })
+        self.closing.take(if injected!(self.faults, close_early) { u64::MAX } else { self.state.index })
     }
 
     /// Takes the place of an earlier state of the same replica: keeps what its store has promised.

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use cairn_kv::effects::Effects;
+use cairn_kv::injected;
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -112,7 +113,7 @@ impl Replica {
         for Gathered { payload, effects, reply } in gathered {
             index += 1;
             entries.push(Entry { data: payload, ..Entry::default() });
-            if self.faults.answer_before_quorum {
+            if injected!(self.faults, answer_before_quorum) {
                 reply.send(Ok(Applied { index }));
                 continue;
             }
@@ -139,7 +140,7 @@ impl Replica {
 
     /// The planted bug of proposing twice: a command a few entries before `index`.
     fn earlier_proposal(&self, index: u64) -> Option<Entry> {
-        if !self.faults.propose_twice {
+        if !injected!(self.faults, propose_twice) {
             return None;
         }
         let (payload, kind) = self.raw.store().payload(index.checked_sub(3)?)?;
@@ -194,7 +195,7 @@ impl Replica {
             if (pending.term, pending.index) == (term, index) {
                 return Some(pending);
             }
-            if self.faults.forward_proposals && !self.leads() {
+            if injected!(self.faults, forward_proposals) && !self.leads() {
                 self.forward(&pending.effects);
             }
             pending.reply.send(Err(superseded(self.range)));

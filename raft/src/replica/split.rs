@@ -37,7 +37,7 @@ use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::Cf;
 use cairn_kv::seam::NodeId;
 use cairn_kv::version::in_span;
-use cairn_kv::{Error, Result, Timestamp, local_keys};
+use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use prost::Message as _;
 use raft::StateRole;
 use raft::eraftpb::Entry;
@@ -165,7 +165,7 @@ impl Replica {
     /// Whether all that a command touches belongs to the range as it is applied here.
     pub(super) fn has_keys_of(&self, effects: &Effects) -> Result<bool> {
         let RangeDescriptor { start, end, .. } = &*self.descriptor;
-        Ok(self.faults.cross_splits || effects.is_within(start, end)?)
+        Ok(injected!(self.faults, cross_splits) || effects.is_within(start, end)?)
     }
 
     /// Applies the split that stands in an entry of `term`.

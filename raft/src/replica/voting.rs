@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cairn_kv::seam::NodeId;
-use cairn_kv::{Error, Result};
+use cairn_kv::{Error, Result, injected};
 use raft::StateRole;
 use raft::eraftpb::Message;
 
@@ -140,7 +140,7 @@ impl Replica {
     /// votes that promises forbid to all others: nothing is served in this term any more, come what may.
     pub(super) fn has_ceded(&self) -> bool {
         self.voting.ceded.is_some_and(|ceded| ceded.term == self.raw.raft.term)
-            && !self.faults.serve_after_ceding
+            && !injected!(self.faults, serve_after_ceding)
     }
 
     /// The store that it has told to take over, in this term, which it leads.
@@ -184,7 +184,7 @@ impl Replica {
         self.voting.ceded = Some(Ceded { term: raft.term, to: store, until_nanos });
         tell!(self, range, store, "gives way");
         if let Some((_, fortification)) = &self.leadership
-            && !self.faults.serve_after_ceding
+            && !injected!(self.faults, serve_after_ceding)
         {
             fortification.end();
         }
@@ -218,7 +218,7 @@ impl Replica {
         if self.voting.following.is_some_and(|leader| leader.term < asked.log_term) {
             self.voting.following = None;
         }
-        if self.faults.ignore_promises {
+        if injected!(self.faults, ignore_promises) {
             return true;
         }
         if !self.is_free(terms, now) {
@@ -235,15 +235,15 @@ impl Replica {
 
     /// Whether nothing that its store's earlier lives have promised binds it.
     fn is_free(&self, terms: &Terms, now: Now) -> bool {
-        if self.faults.skip_support_sync {
+        if injected!(self.faults, skip_support_sync) {
             return terms.is_free_by_what_was_kept(now);
         }
-        self.faults.free_after_restart || terms.is_free(now)
+        injected!(self.faults, free_after_restart) || terms.is_free(now)
     }
 
     /// Whether it follows a leader whose store is still supported in that epoch.
     fn is_bound(&self, terms: &Terms) -> bool {
-        !self.faults.ignore_promises
+        !injected!(self.faults, ignore_promises)
             && self.voting.following.is_some_and(|leader| terms.supports(leader.store) == Some(leader.epoch))
     }
 

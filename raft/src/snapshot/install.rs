@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine, SharedEngine, WriteBatch};
 use cairn_kv::seam::{self, Runtime};
-use cairn_kv::{Error, Result, local_keys, thresholds};
+use cairn_kv::{Error, Result, injected, local_keys, thresholds};
 use prost::Message as _;
 use raft::eraftpb::HardState;
 
@@ -84,7 +84,7 @@ impl Core {
         let others = self.replicas.values().filter(overlaps);
         let (over, others): (Vec<&Replica>, Vec<&Replica>) =
             others.partition(|other| descriptor.succeeds(other.descriptor()));
-        if !others.is_empty() && !inner.config.faults.overlapping_snapshots {
+        if !others.is_empty() && !injected!(inner.config.faults, overlapping_snapshots) {
             // It will be told again.
             tracing::debug!(range, "a snapshot waits for a replica that has some of its keys");
             return Ok(());
@@ -120,7 +120,7 @@ impl Core {
         }
         record.marker(range, &marker);
         record.hard_state(range, &hard_state);
-        if inner.config.faults.no_redo_marker {
+        if injected!(inner.config.faults, no_redo_marker) {
             record.marker_end(range, marker.number());
         }
         self.write(inner).await?;

@@ -49,7 +49,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf, Engine, EngineSnapshot, WriteBatch};
 use cairn_kv::seam::{Channel, NodeId};
-use cairn_kv::{Result, local_keys};
+use cairn_kv::{Result, injected, local_keys};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -284,7 +284,7 @@ impl Core {
                 let view = Arc::clone(&inner.engine).snapshot()?;
                 let (index, term, cancelled) = replica.ships(to);
                 let mut spans = spans(replica.descriptor());
-                if inner.config.faults.snapshot_without_history {
+                if injected!(inner.config.faults, snapshot_without_history) {
                     spans.retain(|span| span.cf != Cf::History);
                 }
                 let metadata = eraftpb::SnapshotMetadata {

@@ -26,6 +26,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::injected;
 use cairn_txn::{Isolation, Savepoint, TxnError};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use smallvec::SmallVec;
@@ -578,7 +579,7 @@ impl Session {
             }
             if step.answer.is_some() {
                 let answer = digest(sink, start, error.as_ref());
-                if is_told && answer != step.answer && !self.node.db().faults().blind_replay {
+                if is_told && answer != step.answer && !injected!(self.node.db().faults(), blind_replay) {
                     return Err(None);
                 }
                 step.answer = answer;

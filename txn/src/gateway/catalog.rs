@@ -39,7 +39,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::RangeId;
 use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::try_join_all;
@@ -296,7 +296,7 @@ impl Txn {
             None if changes => self.db.all_keys()?,
             None => return Ok(Warning::default()),
         };
-        Ok(Warning { keys, changes: changes && !self.db.faults().unwarned_crews })
+        Ok(Warning { keys, changes: changes && !injected!(self.db.faults(), unwarned_crews) })
     }
 }
 

@@ -12,6 +12,7 @@
 //! long as the transaction does not delete it itself, nor goes back.
 
 use bytes::Bytes;
+use cairn_kv::injected;
 use cairn_kv::mvcc::SeqNum;
 use hashbrown::HashTable;
 
@@ -72,7 +73,7 @@ impl Txn {
     /// exclusively before.
     pub async fn refer_to(&mut self, keys: &[Bytes], locks: Vec<Bytes>) -> Result<Vec<bool>, TxnError> {
         self.check_writable()?;
-        if self.db.config.faults.blind_references {
+        if injected!(self.db.config.faults, blind_references) {
             let mut found = Vec::with_capacity(keys.len());
             let mut look = |_: usize, value: Option<&[u8]>| {
                 found.push(value.is_some());

@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::{RangeId, Ranges};
 use futures_util::future::join_all;
 
@@ -96,7 +96,7 @@ impl Txn {
 
     /// Whether it is read at all of them as it is.
     pub(crate) fn is_drawn_everywhere(&self) -> bool {
-        self.draws_at_all() || self.db.faults().one_clock
+        self.draws_at_all() || injected!(self.db.faults(), one_clock)
     }
 
     /// Turns to who has `key`.

@@ -10,9 +10,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::block::Row as BlockRow;
 use cairn_kv::mvcc::{ProvisionalValue, RowVisitor, SeqNum};
+use cairn_kv::{Timestamp, injected};
 
 use super::buffer::{Entry, Points as SeenPoints, WriteBuffer};
 use super::follower::Near;
@@ -416,7 +416,8 @@ impl There {
                 let Outcome::Rows(mut rows) = reply.outcome else { return Err(malformed()) };
                 let needed = std::mem::take(&mut rows.applied);
                 if let Some(looked) = looked.filter(|_| !needed.is_empty()) {
-                    let needed = if asking.db.config.faults.read_behind { Vec::new() } else { needed };
+                    let needed =
+                        if injected!(asking.db.config.faults, read_behind) { Vec::new() } else { needed };
                     near = Some(looked.admitted(rows.read_ts, needed));
                 }
                 rows

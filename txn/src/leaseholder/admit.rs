@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, injected};
 
 use super::intent_holder::{IntentHolder, Until};
 use super::latch::{LatchSet, Standing};
@@ -30,7 +30,7 @@ impl Leaseholder {
         (ts, known): (Timestamp, Timestamp),
         own: Own<'_>,
     ) -> Result<Stamp, Obstacle> {
-        let writer = if self.faults.no_timestamp_cache {
+        let writer = if injected!(self.faults, no_timestamp_cache) {
             self.slots.has_writer(hash)
         } else {
             self.slots.read(hash, ts)
@@ -68,7 +68,7 @@ impl Leaseholder {
 
     /// Records a read of `[start, end)` at `ts` by someone who knows that no write below is under way.
     pub fn record_span(&self, start: &[u8], end: &[u8], ts: Timestamp) {
-        if !self.faults.no_timestamp_cache {
+        if !injected!(self.faults, no_timestamp_cache) {
             self.cache.read_span(start, end, ts);
         }
     }

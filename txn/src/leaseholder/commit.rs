@@ -27,7 +27,7 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, VersionWrite};
 use cairn_kv::engine::{Ascending, Cf};
 use cairn_kv::mvcc::TxnId;
 use cairn_kv::seam::BoxFuture;
-use cairn_kv::{Timestamp, local_keys, mvcc};
+use cairn_kv::{Timestamp, injected, local_keys, mvcc};
 use cairn_raft::store::FIRST_RANGE;
 
 use super::intent_holder::IntentHolder;
@@ -138,7 +138,7 @@ impl Leaseholder {
             self.reaches.note(node != self.store.identity().store, &writes, locks.as_slice(), reads);
         }
         self.confirm(&writes, locks, reads, (moves, commit_ts), own, patience.cancel).await?;
-        if !self.faults.forget_writes {
+        if !injected!(self.faults, forget_writes) {
             writes.iter().for_each(|write| self.last_writes.wrote(&write.key, commit_ts));
         }
         self.committers.note(commit_ts, who.session);
@@ -237,7 +237,7 @@ impl Leaseholder {
     }
 
     fn confirm_lock(&self, lock: &HeldLock, seen: &Seen, ts: Timestamp) -> Result<(), TxnError> {
-        if self.faults.no_validation {
+        if injected!(self.faults, no_validation) {
             return Ok(());
         }
         self.confirm_seen(&lock.key, lock.hash, seen, ts).map(|_| ())
@@ -336,7 +336,7 @@ impl Leaseholder {
         read_ts: Timestamp,
         own: Option<&Arc<IntentHolder>>,
     ) -> Result<(), TxnError> {
-        if self.faults.no_validation {
+        if injected!(self.faults, no_validation) {
             return Ok(());
         }
         let (Some(first), Some(last)) = (writes.first(), writes.last()) else { return Ok(()) };
@@ -374,7 +374,7 @@ impl Leaseholder {
         reads: &ReadSet,
         read_ts: Timestamp,
     ) -> Result<(), TxnError> {
-        if self.faults.no_validation {
+        if injected!(self.faults, no_validation) {
             return Ok(());
         }
         let mut scratch = Vec::new();
@@ -431,7 +431,7 @@ impl Leaseholder {
     /// The planted bug of a new range that knows nothing of what was read before.
     #[inline]
     fn forgets_reads(&self, key: &[u8]) -> bool {
-        self.faults.forget_reads_at_split
+        injected!(self.faults, forget_reads_at_split)
             && self.store.ranges().find(key).is_some_and(|range| range.range != FIRST_RANGE)
     }
 
@@ -441,7 +441,7 @@ impl Leaseholder {
         identity: &TxnIdentity,
         commit_ts: Timestamp,
     ) -> Effects {
-        let trusted = !self.faults.no_validation;
+        let trusted = !injected!(self.faults, no_validation);
         let writes = writes.into_iter().map(|write| {
             assert!(
                 write.seen.as_ref().is_none_or(|seen| seen.ts < commit_ts),

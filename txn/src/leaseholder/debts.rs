@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, VersionWrite};
-use cairn_kv::{Timestamp, mvcc, thresholds};
+use cairn_kv::{Timestamp, injected, mvcc, thresholds};
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use futures_util::future::join3;
 use parking_lot::Mutex;
@@ -117,7 +117,7 @@ impl Leaseholder {
     /// Pays, then releases the latches, and has the records removed.
     async fn pay_debts(self: &Arc<Leaseholder>, mut debts: Vec<(Owed, LatchGuard)>) {
         let writes = debts.iter_mut().flat_map(|(owed, _)| std::mem::take(&mut owed.writes));
-        let writes = writes.filter(|_| !self.faults.half_commits).collect();
+        let writes = writes.filter(|_| !injected!(self.faults, half_commits)).collect();
         if let Err(error) = self.pay(writes).await {
             tracing::info!(%error, "what commits owe is left to recovery");
             return debts.into_iter().for_each(|(_, latch)| latch.poison());

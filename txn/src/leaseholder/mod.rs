@@ -64,9 +64,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairn_kv::Timestamp;
 use cairn_kv::engine::Engine;
 use cairn_kv::mvcc::Gaps;
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::{Lease, RangeId, Store};
 use parking_lot::Mutex;
 
@@ -185,7 +185,7 @@ impl Leaseholder {
         let slots = Arc::new(Slots::default());
         let new_gaps = || Arc::new(Gaps::new(config.gap_keys, config.gap_lag_micros));
         let gaps = new_gaps();
-        let told = if config.faults.deaf_gaps { new_gaps() } else { Arc::clone(&gaps) };
+        let told = if injected!(config.faults, deaf_gaps) { new_gaps() } else { Arc::clone(&gaps) };
         Leaseholder {
             cache: TimestampCache::new(Arc::clone(&slots), floor),
             last_writes: LastWrites::new(floor),

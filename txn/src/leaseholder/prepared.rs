@@ -64,9 +64,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::Effects;
 use cairn_kv::mvcc::{SeqNum, TxnId};
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::ProposeError;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -464,7 +464,7 @@ impl Leaseholder {
         }
         if let What::Latched(latch, _) = &prepared.what
             && lays
-            && self.faults.push_prepared
+            && injected!(self.faults, push_prepared)
         {
             latch.raise(commit_ts.add_micros(50_000));
         }
@@ -649,7 +649,7 @@ impl Leaseholder {
     pub(super) async fn outcome_of(&self, identity: &TxnIdentity) -> Result<Ended, TxnError> {
         let never = CancelToken::default();
         if let Some(prepared) = self.prepared.find(&identity.txn_id)
-            && !self.faults.answer_undecided
+            && !injected!(self.faults, answer_undecided)
         {
             prepared.what.latched().into_iter().for_each(LatchSet::want);
             self.await_end(&prepared).await?;
@@ -690,10 +690,10 @@ impl Leaseholder {
 
     /// Asks the anchor's leaseholder how a transaction has ended, unless that one says it before anybody has to know. `None`: by then this tenure is over.
     async fn ask_anchor(&self, prepared: &Prepared) -> Option<Ended> {
-        if self.faults.abort_unasked {
+        if injected!(self.faults, abort_unasked) {
             return Some(Ended::default());
         }
-        if self.faults.commit_unasked {
+        if injected!(self.faults, commit_unasked) {
             return Some(Ended { commit_ts: prepared.what.commits_at().0, ignored: Vec::new() });
         }
         // What an earlier leaseholder has left may be long over, and large transactions keep others out by more than latches.
@@ -868,7 +868,7 @@ impl Leaseholder {
     /// What was prepared takes effect: known before its latches go.
     fn wrote(&self, prepared: &Prepared, commit_ts: Timestamp) {
         if let What::Latched(latch, _) = &prepared.what
-            && !self.faults.forget_writes
+            && !injected!(self.faults, forget_writes)
         {
             latch.keys().iter().for_each(|(key, _)| self.last_writes.wrote(key, commit_ts));
         }

@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use cairn_kv::effects::Effects;
+use cairn_kv::injected;
 use cairn_kv::seam::BoxFuture;
 use cairn_raft::{Certainty, Lease, ProposeError, Store};
 
@@ -97,7 +98,7 @@ impl Leaseholder {
         }
         let is_watched = latch.as_ref().is_some_and(LatchGuard::is_watched);
         // A planted bug has every other microsecond's commands go where all keys once were.
-        let is_stale = self.faults.stale_ranges && self.last_commit().micros().is_multiple_of(2);
+        let is_stale = injected!(self.faults, stale_ranges) && self.last_commit().micros().is_multiple_of(2);
         let is_split = self.store.is_split() && !is_stale;
         let certainty = (answers_first && !is_watched).then(Certainty::default);
         let told = certainty.clone();

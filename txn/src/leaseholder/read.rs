@@ -10,7 +10,7 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::block::{self, Block, Row as BlockRow};
 use cairn_kv::mvcc::{self, Gaps, LockValue, RowVisitor, Scanner, SeqNum, Strength, TxnId};
 use cairn_kv::version::{in_span, physical_end};
-use cairn_kv::{Error as KvError, Timestamp};
+use cairn_kv::{Error as KvError, Timestamp, injected};
 
 use super::admit::behind;
 use super::intent_holder::IntentHolder;
@@ -248,7 +248,7 @@ impl Leaseholder {
     /// What an admitted read of `key` at `ts` sees that is committed and not resolved. Asked before versions are looked at.
     #[inline]
     fn unresolved_value(&self, key: &[u8], ts: Timestamp) -> Result<Option<Written>, TxnError> {
-        if self.holders.is_empty() || self.faults.blind_to_unresolved {
+        if self.holders.is_empty() || injected!(self.faults, blind_to_unresolved) {
             return Ok(None);
         }
         for holder in self.holders.committed(key, &behind(key), ts).iter().rev() {
@@ -315,7 +315,7 @@ impl Leaseholder {
         row: &mut Row<'_>,
     ) -> Result<Chunk, TxnError> {
         let mut unresolved = self.holders.committed(start, end, read_ts);
-        if self.faults.blind_to_unresolved {
+        if injected!(self.faults, blind_to_unresolved) {
             unresolved.clear();
         }
         // Who is resolving them says afterwards where he has written: until then gaps may lie over it.

@@ -1,6 +1,6 @@
 //! Refresh: whether what was read at one timestamp is still true at a later one.
 
-use cairn_kv::{Timestamp, mvcc};
+use cairn_kv::{Timestamp, injected, mvcc};
 
 use super::admit::{Obstacle, behind};
 use super::slot::{KeyHash, Stamp};
@@ -70,7 +70,7 @@ impl Leaseholder {
         cancel: &crate::CancelToken,
         skip: impl Fn(&[u8]) -> bool,
     ) -> Result<(), TxnError> {
-        if self.faults.no_refresh {
+        if injected!(self.faults, no_refresh) {
             return Ok(());
         }
         for index in 0..reads.point_count() {

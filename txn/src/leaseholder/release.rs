@@ -13,7 +13,7 @@
 //!
 //! An error before the third step leaves all locks as they were.
 
-use cairn_kv::{Timestamp, mvcc};
+use cairn_kv::{Timestamp, injected, mvcc};
 
 use super::Leaseholder;
 use super::commit::{changed_leaseholder, concurrent_update};
@@ -63,7 +63,7 @@ impl Leaseholder {
         seen: &Seen,
         ts: Timestamp,
     ) -> Result<Stamp, TxnError> {
-        if !self.faults.no_timestamp_cache {
+        if !injected!(self.faults, no_timestamp_cache) {
             self.slots.read(hash, ts);
         }
         let stamp = self.slots.stamp(hash);

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan};
 use cairn_kv::mvcc::TxnId;
+use cairn_kv::{Timestamp, injected};
 use parking_lot::Mutex;
 
 use super::Leaseholder;
@@ -155,7 +155,7 @@ impl Leaseholder {
         self.slots.wrote_span();
         if !commit_ts.is_zero() {
             self.gaps.wrote_span(start, end);
-            if !self.faults.forget_writes {
+            if !injected!(self.faults, forget_writes) {
                 self.last_writes.wrote_span(start, end, commit_ts);
             }
             self.committed(commit_ts);

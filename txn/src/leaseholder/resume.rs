@@ -36,8 +36,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::TxnId;
+use cairn_kv::{Timestamp, injected};
 use futures_util::future::OptionFuture;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -116,7 +116,7 @@ impl Leaseholder {
         let nanos = self.store.env().clock.monotonic_nanos();
         self.gateways.announce(&announced, &self.live, nanos);
         // Where that cannot be read it may be.
-        if self.is_expelled(gateway).unwrap_or(true) && !self.faults.resume_unsure {
+        if self.is_expelled(gateway).unwrap_or(true) && !injected!(self.faults, resume_unsure) {
             // It has not heard of it, and has to go on as another one: else it loses its sessions with every lease. It has none here.
             drop(self.gateways.expel(gateway));
             return Vec::new();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
-use cairn_kv::{Timestamp, local_keys};
+use cairn_kv::{Timestamp, injected, local_keys};
 use cairn_raft::Boundary;
 use prost::Message;
 
@@ -139,7 +139,7 @@ impl Leaseholder {
 
     /// Adds reads as they were sent to `set`.
     fn add_reads(&self, set: &mut ReadSet, reads: &wire::Reads) {
-        let lease = if self.faults.old_stamps { reads.lease } else { self.lease.sequence };
+        let lease = if injected!(self.faults, old_stamps) { reads.lease } else { self.lease.sequence };
         add_reads(set, reads, lease, &self.slots);
     }
 
@@ -180,7 +180,9 @@ impl Leaseholder {
         let Request { gateway, txn, expected, objects, body: Some(body), .. } = request else {
             return Err(malformed());
         };
-        if self.keys.as_ref().is_some_and(|keys| !keys.are_asked_for(&body)) && !self.faults.any_keys {
+        if self.keys.as_ref().is_some_and(|keys| !keys.are_asked_for(&body))
+            && !injected!(self.faults, any_keys)
+        {
             // A range was split apart, and the gateway does not know it yet.
             return Ok(self.elsewhere());
         }
@@ -229,7 +231,7 @@ impl Leaseholder {
             Body::AskOutcome(asked) => {
                 let identity = TxnIdentity::try_from(&asked.identity)?;
                 self.bar_tries(&identity.anchor);
-                if asked.is_urgent && !self.faults.answer_undecided {
+                if asked.is_urgent && !injected!(self.faults, answer_undecided) {
                     self.stop_laying(&identity.txn_id).await?;
                 }
                 return self.outcome_of(&identity).await.map(Outcome::Ended);
@@ -732,7 +734,7 @@ impl Leaseholder {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
         let identity = TxnIdentity::try_from(&commit.identity)?;
         let Kept { locks, reads, is_resumed, .. } = step.kept;
-        if commit.lease != self.lease.sequence && !self.faults.resume_unasked {
+        if commit.lease != self.lease.sequence && !injected!(self.faults, resume_unasked) {
             // It may have been sent under an earlier lease, and have taken effect.
             let found = self.find_commit(&commit.identity).await?;
             if !*is_resumed || matches!(found, Outcome::Committed(_)) {

@@ -38,10 +38,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::{self, Strength, TxnId};
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::RangeId;
 
 use super::Leaseholder;
@@ -102,7 +102,7 @@ impl Leaseholder {
 
     /// Whether a transaction has committed of which no more is known than that it was staging. `None`: the tenure is over.
     async fn judge(&self, identity: &TxnIdentity, record: &TxnRecord) -> Option<bool> {
-        if self.faults.commit_unasked {
+        if injected!(self.faults, commit_unasked) {
             return Some(true);
         }
         while !self.is_over() && self.db.strong_count() > 0 {
@@ -150,7 +150,7 @@ impl Leaseholder {
     ) -> Result<bool, TxnError> {
         let txn_id = TxnId::try_from(&asked.txn_id[..]).map_err(|_| malformed())?;
         asked.keys.iter().for_each(|key| self.bar_tries(key));
-        if !self.faults.late_intents {
+        if !injected!(self.faults, late_intents) {
             self.stop_laying(&txn_id).await?;
         }
         let are_there = self.has_intents(&txn_id, &asked.keys)?;
@@ -160,7 +160,7 @@ impl Leaseholder {
 
     /// No commit in one round that the asker knows of writes a key, unless it is prepared here by now.
     pub(super) fn bar_tries(&self, key: &[u8]) {
-        if !self.faults.late_intents {
+        if !injected!(self.faults, late_intents) {
             self.slots.read(KeyHash::of(key), self.store.hlc().last());
         }
     }

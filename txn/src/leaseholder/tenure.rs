@@ -18,7 +18,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{BlocksFrom, Boundary, Lease, LeaseChanges, ProposeError, RangeId};
 
@@ -151,7 +151,7 @@ impl Leaseholder {
     #[inline]
     pub async fn confirm_read(&self, ts: Timestamp, cancel: &CancelToken) -> Result<(), TxnError> {
         if self.store.is_alone()
-            || self.faults.serve_after_tenure
+            || injected!(self.faults, serve_after_tenure)
             || self.store.serves(self.captain, self.lease, ts)
         {
             return Ok(());
@@ -257,7 +257,7 @@ async fn look_after_gateways(leaseholder: Weak<Leaseholder>) {
     // Sessions may have come with the lease, also from a silent node.
     let mut pause = LOOK_AT_SILENT;
     while let Some(leaseholder) = after(pause, &leaseholder).await {
-        if leaseholder.faults.keep_the_dead {
+        if injected!(leaseholder.faults, keep_the_dead) {
             return;
         }
         let has_prepared = leaseholder.leave_prepared_of_silent();

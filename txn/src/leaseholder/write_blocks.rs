@@ -16,12 +16,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::{BLOCKS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::{Ascending, Cf, Engine};
 use cairn_kv::mvcc::block::{self, Packed, Row};
 use cairn_kv::mvcc::{self, BLOCK_FORMAT, LockValue, SeqNum, Strength};
 use cairn_kv::version;
+use cairn_kv::{Timestamp, injected};
 use prost::Message;
 
 use super::Leaseholder;
@@ -72,7 +72,7 @@ impl Leaseholder {
         // First the holders: who is resolved says what it has written before it leaves them.
         let is_known = self.holders.are_known(first, &end, known, Some(holder));
         let is_unchanged = isolation != Isolation::RepeatableRead
-            || self.faults.no_validation
+            || injected!(self.faults, no_validation)
             || self.last_writes.is_unwritten(first, &end, read_ts);
         if !is_known || !is_unchanged || self.locks.is_any_held_by_other(holder.who.owner, first, last) {
             return Ok(false);
@@ -80,11 +80,11 @@ impl Leaseholder {
         let mut fresh = false;
         if absent {
             let found = find_taken(self.engine(), rows)?;
-            if let (Some(taken), false) = (found.taken, self.faults.blind_bulk) {
+            if let (Some(taken), false) = (found.taken, injected!(self.faults, blind_bulk)) {
                 self.confirm_newest(patience.cancel).await?;
                 return Err(TxnError::Exists { key: taken });
             }
-            fresh = found.fresh && !self.faults.no_validation;
+            fresh = found.fresh && !injected!(self.faults, no_validation);
         }
         let is_first = holder.will_write_blocks(&blocks);
         let laid = self.lay_blocks(holder, blocks, (fresh, is_first), latch, patience).await;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::{Ascending, Cf};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, SeqNum, Strength};
-use cairn_kv::{Timestamp, version};
+use cairn_kv::{Timestamp, injected, version};
 use prost::Message;
 
 use super::Leaseholder;
@@ -105,7 +105,7 @@ impl Leaseholder {
         .into_iter();
         let write_ts = self.choose_timestamp(&latch, read_ts, None).await?;
         holder.rise_above(write_ts);
-        let trusted = !self.faults.no_validation;
+        let trusted = !injected!(self.faults, no_validation);
         let (mut stored, mut blocks) = (Vec::new(), BlockReader::new(holder));
         let mut locks = Vec::with_capacity(writes.len());
         for write in &writes {
@@ -133,7 +133,7 @@ impl Leaseholder {
                 intent.seen_ts = earlier.seen_ts;
                 intent.fresh = earlier.fresh;
             }
-            if exists && !self.faults.blind_bulk {
+            if exists && !injected!(self.faults, blind_bulk) {
                 self.confirm_newest(patience.cancel).await?;
                 return Err(TxnError::Exists { key: write.key.clone() });
             }
