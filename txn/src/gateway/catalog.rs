@@ -271,6 +271,26 @@ impl Txn {
         outcome
     }
 
+    /// Marks the catalog versions received so far as possibly outdated. The SQL layer calls this
+    /// when a statement starts; see [`Txn::has_fresh_watch`].
+    pub fn expire_watch(&mut self) {
+        let others = self.aside.iter_mut().map(|side| &mut side.participant);
+        for remote in others.chain([&mut self.participant]).filter_map(Participant::there) {
+            remote.is_watch_fresh = false;
+        }
+    }
+
+    /// Returns whether [`Txn::watch`] reflects every catalog commit that was acknowledged before
+    /// the last [`Txn::expire_watch`]. One local leaseholder or one response is enough, because a
+    /// catalog commit notifies the leaseholders of all shards.
+    pub fn has_fresh_watch(&self) -> bool {
+        let is_fresh = |participant: &Participant| match participant {
+            Participant::Here(local) => !local.leaseholder.is_over(),
+            Participant::There(remote) => remote.is_watch_fresh,
+        };
+        is_fresh(&self.participant) || self.aside.iter().any(|side| is_fresh(&side.participant))
+    }
+
     /// A watch of the first crew that covers all that the transaction's leaseholders have said.
     pub(crate) fn watch_over_crews(&self) -> Watch {
         let covering =

@@ -57,6 +57,8 @@ pub(crate) struct There {
     lease: Option<u64>,
     /// What the last answer told of the watched span.
     watch: Option<Watch>,
+    /// Whether a response has arrived since [`crate::Txn::expire_watch`].
+    pub(super) is_watch_fresh: bool,
     /// Rows of a scan that were not shown yet.
     rows: Option<FetchedRows>,
     /// Where a scan goes on, and with how many rows.
@@ -134,6 +136,7 @@ impl There {
             session,
             lease: Some(0),
             watch: None,
+            is_watch_fresh: false,
             rows: None,
             next_chunk: (Bytes::new(), 0),
             near: None,
@@ -239,7 +242,7 @@ impl There {
         let objects = objects.map(|locks| Objects { locks, expected: planned.map(WatchRef::from) });
         let cancel = &asking.options.cancel;
         let reply = self.session.step(body, objects, asking.expected, cancel).await?;
-        self.watch = Some(reply.watch);
+        (self.watch, self.is_watch_fresh) = (Some(reply.watch), true);
         for lock in self.later.take().into_iter().flat_map(|later| later.locks) {
             let (hash, strength) = (KeyHash::of(&lock.key), lock.strength()?);
             locks.took(lock.key, hash, strength, 0);
@@ -258,7 +261,7 @@ impl There {
         let txn = (self.flushes > 0).then(|| self.session.reference());
         let expected = asking.expected.filter(|_| draws);
         let reply = self.link().look(txn, body, expected, &asking.options.cancel).await?;
-        self.watch = Some(reply.watch);
+        (self.watch, self.is_watch_fresh) = (Some(reply.watch), true);
         Ok(reply)
     }
 
