@@ -556,17 +556,39 @@ impl Db {
         }
     }
 
-    /// Runs garbage collection of spans down to what live transactions and the newest versions need
-    /// (VACUUM): raises the thresholds, flushes, and compacts where that is worth it.
+    /// Returns how long old row versions stay readable ([`DbConfig::gc_ttl_micros`]).
+    pub fn history_retention(&self) -> std::time::Duration {
+        std::time::Duration::from_micros(self.config.gc_ttl_micros)
+    }
+
+    /// Removes the versions in `spans` that neither open transactions nor reads within
+    /// [`Db::history_retention`] need: raises the thresholds, flushes, and compacts if worthwhile.
+    /// An empty end key means no upper bound.
+    pub async fn vacuum(&self, spans: &[(Bytes, Bytes)], cancel: &CancelToken) -> Result<(), TxnError> {
+        self.collect_older_than(self.config.gc_ttl_micros, spans, cancel).await
+    }
+
+    /// Like [`Db::vacuum`], but ignores the retention period, which ends historical reads of the
+    /// whole store. Tests and the simulator use it to stress garbage collection.
     pub async fn collect_garbage(
         &self,
+        spans: &[(Bytes, Bytes)],
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        self.collect_older_than(0, spans, cancel).await
+    }
+
+    async fn collect_older_than(
+        &self,
+        retention_micros: u64,
         spans: &[(Bytes, Bytes)],
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
         for (captain, spans) in self.by_crew(spans)? {
             match &self.crew(captain).target() {
                 Target::Local(leaseholder) => {
-                    let collected = crate::garbage::collect(leaseholder, &spans, cancel).await;
+                    let collected =
+                        crate::garbage::collect(leaseholder, &spans, retention_micros, cancel).await;
                     collected.map_err(|error| match error {
                         // So the end of a tenure is met, and the next leaseholder can be asked. A store that has failed says why.
                         TxnError::Unavailable(_) | TxnError::Ambiguous(_)
@@ -580,7 +602,8 @@ impl Db {
                 Target::Remote(_) if cancel.is_canceled() => return Err(TxnError::Canceled),
                 Target::Remote(link) => {
                     let spans = spans.into_iter().map(|(start, end)| Span { start, end });
-                    let body = Body::CollectGarbage(CollectGarbage { spans: spans.collect() });
+                    let body =
+                        Body::CollectGarbage(CollectGarbage { spans: spans.collect(), retention_micros });
                     RemoteSession::new(Arc::clone(link), 0, None).last_step(body, cancel).await?;
                 }
             }

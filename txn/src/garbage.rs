@@ -63,7 +63,8 @@ async fn raise_due(
             if due { wanted } else { Timestamp::ZERO }
         };
         Thresholds {
-            gc: step(present.gc, config.gc_ttl_micros),
+            // Even without retention, snapshots on other nodes need time to be announced.
+            gc: step(present.gc, config.gc_ttl_micros.max(UNANNOUNCED.as_micros() as u64)),
             tombstone: step(present.tombstone, config.tombstone_lag_micros),
             marker: step(present.marker, config.marker_lag_micros),
         }
@@ -119,16 +120,19 @@ async fn raise_ranges(
     join_all(raised).await.into_iter().collect()
 }
 
-/// VACUUM of some spans. Canceling leaves alone what is not begun.
+/// Vacuums `spans`, keeping the history of the last `retention_micros`. Cancellation skips the
+/// spans that have not been started.
 pub async fn collect(
     leaseholder: &Arc<Leaseholder>,
     spans: &[(Bytes, Bytes)],
+    retention_micros: u64,
     cancel: &CancelToken,
 ) -> Result<(), TxnError> {
     let store = &leaseholder.store;
     let now = store.now().await.map_err(no_timestamp)?;
     let is_apart = !leaseholder.has_span(b"", b"");
     let upto = if is_apart { now.sub_micros(UNANNOUNCED.as_micros() as u64) } else { now };
+    let upto = upto.min(now.sub_micros(retention_micros));
     // Commit markers keep their lag: resends do not know of VACUUM.
     let wanted = Thresholds { gc: upto, tombstone: now, marker: Timestamp::ZERO };
     let raised = unless_canceled(cancel, raise(leaseholder, wanted, spans)).await??;

@@ -505,7 +505,9 @@ impl Leaseholder {
             Body::End(end) => self.take_end(step, end).await,
             Body::CollectGarbage(collect) => {
                 let spans = collect.spans.into_iter().map(|span| (span.start, span.end));
-                garbage::collect(self, &spans.collect::<Vec<_>>(), &cancel).await.map(|()| DONE)
+                garbage::collect(self, &spans.collect::<Vec<_>>(), collect.retention_micros, &cancel)
+                    .await
+                    .map(|()| DONE)
             }
             Body::Load(wire::LoadEntries { load, others_upto, .. }) => {
                 let at = (load.ts != 0).then_some(Timestamp(load.ts));

@@ -896,6 +896,9 @@ pub struct CollectGarbage {
     /// The spans.
     #[prost(message, repeated, tag = "1")]
     pub spans: Vec<Span>,
+    /// History younger than this stays readable, in microseconds.
+    #[prost(uint64, tag = "2")]
+    pub retention_micros: u64,
 }
 
 /// See [`crate::Db::load`].
