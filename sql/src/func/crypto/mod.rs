@@ -1,7 +1,11 @@
 //! What pgcrypto has: digests, keyed ones, random bytes, and hashes of passwords.
 
-mod blowfish;
+mod bcrypt;
 mod password;
+
+use hmac::{EagerHash, Hmac, KeyInit, Mac};
+use md5::Md5;
+use sha2::{Sha224, Sha256, Sha384, Sha512};
 
 use super::args::*;
 use super::string::digest::{md5, sha1, sha224, sha256, sha384, sha512};
@@ -14,43 +18,39 @@ use crate::{Result, SqlError, SqlState};
 /// Most that `gen_random_bytes` gives at once.
 const MOST_BYTES: i32 = 1024;
 
-/// A digest: the function, and the bytes of its blocks.
+/// A hash algorithm that `digest` and `hmac` accept.
 struct Digest {
-    of: fn(&[u8]) -> Vec<u8>,
-    block: usize,
+    of: fn(data: &[u8]) -> Vec<u8>,
+    hmac: fn(key: &[u8], data: &[u8]) -> Vec<u8>,
 }
-
-fn by_md5(data: &[u8]) -> Vec<u8> {
-    md5(data).to_vec()
-}
-
-/// A hash function.
-type Hash = fn(&[u8]) -> Vec<u8>;
 
 impl Digest {
     fn named(name: &str) -> Result<Digest> {
-        let (of, block): (Hash, usize) = match name.to_ascii_lowercase().as_str() {
-            "md5" => (by_md5, 64),
-            "sha1" | "sha-1" => (sha1, 64),
-            "sha224" | "sha-224" => (sha224, 64),
-            "sha256" | "sha-256" => (sha256, 64),
-            "sha384" | "sha-384" => (sha384, 128),
-            "sha512" | "sha-512" => (sha512, 128),
+        Ok(match name.to_ascii_lowercase().as_str() {
+            "md5" => Digest { of: |data| md5(data).to_vec(), hmac: hmac_with::<Md5> },
+            "sha1" | "sha-1" => Digest { of: sha1, hmac: hmac_sha1 },
+            "sha224" | "sha-224" => Digest { of: sha224, hmac: hmac_with::<Sha224> },
+            "sha256" | "sha-256" => Digest { of: sha256, hmac: hmac_with::<Sha256> },
+            "sha384" | "sha-384" => Digest { of: sha384, hmac: hmac_with::<Sha384> },
+            "sha512" | "sha-512" => Digest { of: sha512, hmac: hmac_with::<Sha512> },
             _ => return Err(invalid(format!("Cannot use \"{name}\": No such hash algorithm"))),
-        };
-        Ok(Digest { of, block })
+        })
     }
 
     /// HMAC (RFC 2104).
     fn keyed(&self, key: &[u8], data: &[u8]) -> Vec<u8> {
-        let mut block = if key.len() > self.block { (self.of)(key) } else { key.to_vec() };
-        block.resize(self.block, 0);
-        let with = |pad: u8, behind: &[u8]| {
-            let key = block.iter().map(|byte| byte ^ pad);
-            (self.of)(&key.chain(behind.iter().copied()).collect::<Vec<u8>>())
-        };
-        with(0x5c, &with(0x36, data))
+        (self.hmac)(key, data)
     }
+}
+
+fn hmac_with<D: EagerHash>(key: &[u8], data: &[u8]) -> Vec<u8> {
+    let mac = Hmac::<D>::new_from_slice(key).expect("HMAC accepts keys of any length");
+    mac.chain_update(data).finalize().into_bytes().to_vec()
+}
+
+fn hmac_sha1(key: &[u8], data: &[u8]) -> Vec<u8> {
+    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key);
+    ring::hmac::sign(&key, data).as_ref().to_vec()
 }
 
 fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {

@@ -1,7 +1,7 @@
 //! `crypt` and `gen_salt`: hashes of passwords that say how they were made, `$2a$06$…` (by Blowfish) and `$1$…` (by MD5).
 
 use super::super::string::digest::md5;
-use super::{blowfish, invalid, random};
+use super::{bcrypt, invalid, random};
 use crate::expr::EvalContext;
 use crate::types::Datum;
 use crate::{Result, SqlError};
@@ -42,7 +42,7 @@ pub fn crypt(c: &EvalContext, password: &str, salt: &str) -> Result<Datum> {
         return by_blowfish(c, password, salt).map(Datum::text);
     }
     match salt.strip_prefix("$1$") {
-        Some(salt) => Ok(Datum::text(by_md5(password.as_bytes(), salt))),
+        Some(salt) => by_md5(c, password.as_bytes(), salt).map(Datum::text),
         None if salt.len() < 2 => Err(invalid("invalid salt")),
         None => Err(SqlError::unsupported("hashing passwords by DES")),
     }
@@ -72,11 +72,11 @@ fn by_blowfish(c: &EvalContext, password: &str, setting: &str) -> Result<String>
         (4..=31).contains(&cost).then_some((cost, salt.to_be_bytes()))
     };
     let (cost, salt) = parsed().ok_or_else(|| invalid("invalid salt"))?;
-    let hash = blowfish::hash(password.as_bytes(), salt, cost, &|| c.check_cancel())?;
+    let hash = bcrypt::hash(password.as_bytes(), salt, cost, &|| c.check_cancel())?;
     Ok(format!("$2a${cost:02}${}{}", by_threes(&salt), by_threes(&hash)))
 }
 
-fn by_md5(password: &[u8], setting: &str) -> String {
+fn by_md5(c: &EvalContext, password: &[u8], setting: &str) -> Result<String> {
     let end = setting.char_indices().find(|(at, c)| *c == '$' || at + c.len_utf8() > 8);
     let salt = &setting[..end.map_or(setting.len(), |(at, _)| at)];
     let joined = |parts: &[&[u8]]| md5(&parts.concat());
@@ -90,6 +90,7 @@ fn by_md5(password: &[u8], setting: &str) -> String {
     }
     hash = md5(&text);
     for round in 0..1000 {
+        c.check_cancel()?;
         let (first, last) = if round % 2 == 1 { (password, &hash[..]) } else { (&hash[..], password) };
         let salt = if round % 3 == 0 { &[][..] } else { salt.as_bytes() };
         let again = if round % 7 == 0 { &[][..] } else { password };
@@ -104,7 +105,7 @@ fn by_md5(password: &[u8], setting: &str) -> String {
         put([hash[a], hash[b], hash[c]], 4);
     }
     put([0, 0, hash[11]], 2);
-    out
+    Ok(out)
 }
 
 #[cfg(test)]
