@@ -50,7 +50,6 @@ BOUNDS = {
     r"UPDATE|DELETE": 0.5,
     r"pgbench -i": 0.5,
     r"(count|sum|TPC-H Q\d|top 100) over": 0.6,
-    r"TLS": 0.9,
 }
 
 

@@ -5,9 +5,7 @@
 //! the cluster, and everybody else is the SQL role of that name.
 
 pub mod create;
-mod handshake;
 mod keyring;
-mod records;
 mod stream;
 
 use std::io;
@@ -29,7 +27,6 @@ use x509_parser::prelude::FromDer;
 
 use crate::error::{Error, Result, reason};
 pub use keyring::Keyring;
-pub use records::Records;
 pub use stream::{Detached, Stream};
 
 /// The common name of nodes' certificates, which no role has in one.
@@ -117,16 +114,14 @@ impl Certificates {
             config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
             // No session is taken up again, as with PostgreSQL: the client's certificate would come along, expired or not.
             config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.enable_secret_extraction = true;
             Ok(Arc::new(config))
         };
-        let mut to_nodes = ClientConfig::builder_with_provider(provider.clone())
+        let to_nodes = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .expect("the provider has what they need")
             .with_root_certificates(roots.clone())
             .with_client_auth_cert(chain.clone(), read_key(&key)?)
             .map_err(|error| unusable(&certificate, &error))?;
-        to_nodes.enable_secret_extraction = true;
         Ok(Certificates {
             for_clients: server(false, &[SQL_PROTOCOL])?,
             for_nodes: server(true, &NODE_PROTOCOLS)?,
@@ -144,8 +139,8 @@ impl Certificates {
     /// Encrypts the connection of a SQL client. One that begins with TLS `at_once` has to say that it means SQL, so
     /// that nobody can bring it here with what it meant to say to another server.
     pub async fn accept_client(&self, stream: TcpStream, at_once: bool) -> io::Result<Stream> {
-        let (stream, protocol) = handshake::accept(&self.for_clients, stream).await?;
-        if at_once && protocol.is_none() {
+        let stream = Stream::accept(&self.for_clients, stream).await?;
+        if at_once && stream.alpn_protocol().is_none() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "it does not ask for PostgreSQL's protocol",
@@ -156,8 +151,8 @@ impl Certificates {
 
     /// Encrypts a connection that has come from another node.
     pub async fn accept_node(&self, stream: TcpStream) -> io::Result<(Stream, Purpose)> {
-        let (stream, protocol) = handshake::accept(&self.for_nodes, stream).await?;
-        let is_for_frames = protocol.as_deref() == Some(NODE_PROTOCOLS[Purpose::Frames as usize]);
+        let stream = Stream::accept(&self.for_nodes, stream).await?;
+        let is_for_frames = stream.alpn_protocol() == Some(NODE_PROTOCOLS[Purpose::Frames as usize]);
         let purpose = if is_for_frames { Purpose::Frames } else { Purpose::Administration };
         Ok((of_node(stream)?, purpose))
     }
@@ -174,7 +169,7 @@ impl Certificates {
         let name =
             ServerName::try_from(host).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let protocol = NODE_PROTOCOLS[purpose as usize];
-        of_node(handshake::connect(&self.to_nodes, stream, name, protocol).await?)
+        of_node(Stream::connect(&self.to_nodes, stream, name, protocol).await?)
     }
 
     /// The hash of this node's certificate that SCRAM binds a connection to (RFC 5929); `None`: its signature has none.

@@ -1,66 +1,153 @@
-//! A connection that may be encrypted.
+//! A TCP connection, plain or encrypted by `tokio-rustls`, that can move between runtimes.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use cairn_sql::session::Encryption;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, CommonState, Connection, ProtocolVersion, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tonic::transport::server::Connected;
 
-use super::records::{Records, invalid};
+/// A connection. Writers must flush it, because TLS buffers what the socket does not accept.
+pub struct Stream(Io);
 
-/// A connection.
-pub struct Stream {
-    socket: TcpStream,
-    /// None: it is as it comes.
-    records: Option<Box<Records>>,
-}
-
-/// A stream on its way to another runtime, whose poll loop is to know it.
+/// A [`Stream`] that is not registered with any runtime.
 pub struct Detached {
     socket: std::net::TcpStream,
-    records: Option<Box<Records>>,
+    io: Io,
 }
 
+enum Io {
+    Plain(Socket),
+    Tls(Box<TlsStream<Socket>>, Box<Encryption>),
+}
+
+/// A removable socket, empty only inside [`Detached`]. A `TlsStream` cannot be rebuilt from its
+/// parts, so the socket is replaced underneath it when the stream moves to another runtime.
+struct Socket(Option<TcpStream>);
+
 impl Stream {
-    /// What nothing encrypts.
+    /// Wraps a socket without encryption.
     pub fn plain(socket: TcpStream) -> Stream {
-        Stream { socket, records: None }
+        Stream(Io::Plain(Socket(Some(socket))))
     }
 
-    /// What goes over the socket as `records`.
-    pub(super) fn encrypted(socket: TcpStream, records: Records) -> Stream {
-        Stream { socket, records: Some(Box::new(records)) }
+    /// Performs the server side of a TLS handshake.
+    pub(super) async fn accept(config: &Arc<ServerConfig>, socket: TcpStream) -> io::Result<Stream> {
+        let handshake = Box::pin(TlsAcceptor::from(Arc::clone(config)).accept(Socket(Some(socket))));
+        Ok(Stream::encrypted(handshake.await?.into()))
     }
 
-    /// The socket, and what encrypts it.
-    pub fn into_parts(self) -> (TcpStream, Option<Box<Records>>) {
-        (self.socket, self.records)
+    /// Performs the client side of a TLS handshake with the node `name`, offering the ALPN `protocol`.
+    pub(super) async fn connect(
+        config: &Arc<ClientConfig>,
+        socket: TcpStream,
+        name: ServerName<'static>,
+        protocol: &[u8],
+    ) -> io::Result<Stream> {
+        let connector = TlsConnector::from(Arc::clone(config));
+        let handshake =
+            Box::pin(connector.with_alpn(vec![protocol.to_vec()]).connect(name, Socket(Some(socket))));
+        match handshake.await {
+            Ok(tls) => Ok(Stream::encrypted(tls.into())),
+            Err(error) => Err(match error.get_ref().and_then(|error| error.downcast_ref()) {
+                Some(rustls::Error::InvalidMessage(_)) => {
+                    io::Error::new(io::ErrorKind::InvalidData, "it has no certificates, or is no node")
+                }
+                _ => error,
+            }),
+        }
     }
 
-    /// Takes it away from the present runtime.
-    pub fn detach(self) -> io::Result<Detached> {
-        Ok(Detached { socket: self.socket.into_std()?, records: self.records })
+    fn encrypted(tls: TlsStream<Socket>) -> Stream {
+        let encryption = describe(tls.get_ref().1);
+        Stream(Io::Tls(Box::new(tls), Box::new(encryption)))
     }
 
-    /// How it is encrypted.
+    /// Returns the socket and, if the stream is encrypted, its TLS state.
+    pub fn into_parts(self) -> (TcpStream, Option<Box<Connection>>) {
+        match self.0 {
+            Io::Plain(mut socket) => (socket.remove(), None),
+            Io::Tls(tls, _) => match *tls {
+                TlsStream::Client(tls) => {
+                    let (mut socket, state) = tls.into_inner();
+                    (socket.remove(), Some(Box::new(state.into())))
+                }
+                TlsStream::Server(tls) => {
+                    let (mut socket, state) = tls.into_inner();
+                    (socket.remove(), Some(Box::new(state.into())))
+                }
+            },
+        }
+    }
+
+    /// Deregisters the socket from its runtime. Buffered data is preserved.
+    pub fn detach(mut self) -> io::Result<Detached> {
+        Ok(Detached { socket: self.0.socket().remove().into_std()?, io: self.0 })
+    }
+
+    /// Returns the negotiated TLS parameters, or `None` for a plain stream.
     pub fn encryption(&self) -> Option<&Encryption> {
-        self.records.as_ref().map(|records| records.encryption())
+        let Io::Tls(_, encryption) = &self.0 else { return None };
+        Some(encryption)
     }
 
-    /// Whom the other side's certificate names, if it has shown one that the cluster's authority has signed.
+    /// Returns the application protocol negotiated in the TLS handshake, if any.
+    pub(super) fn alpn_protocol(&self) -> Option<&[u8]> {
+        let Io::Tls(tls, _) = &self.0 else { return None };
+        tls.get_ref().1.alpn_protocol()
+    }
+
+    /// Returns the common name of the peer's verified certificate, if it presented one.
     pub fn peer_name(&self) -> Option<&str> {
         self.encryption()?.client.as_deref()
     }
 }
 
 impl Detached {
-    /// Brings it to the present runtime.
-    pub fn attach(self) -> io::Result<Stream> {
-        Ok(Stream { socket: TcpStream::from_std(self.socket)?, records: self.records })
+    /// Registers the socket with the current runtime.
+    pub fn attach(mut self) -> io::Result<Stream> {
+        *self.io.socket() = Socket(Some(TcpStream::from_std(self.socket)?));
+        Ok(Stream(self.io))
     }
+}
+
+impl Io {
+    fn socket(&mut self) -> &mut Socket {
+        match self {
+            Io::Plain(socket) => socket,
+            Io::Tls(tls, _) => tls.get_mut().0,
+        }
+    }
+}
+
+impl Socket {
+    fn remove(&mut self) -> TcpStream {
+        self.0.take().expect("an attached stream has a socket")
+    }
+
+    fn pinned(&mut self) -> Pin<&mut TcpStream> {
+        Pin::new(self.0.as_mut().expect("an attached stream has a socket"))
+    }
+}
+
+/// Describes a completed handshake for `pg_stat_ssl` and certificate authentication.
+fn describe(state: &CommonState) -> Encryption {
+    let version = match state.protocol_version() {
+        Some(ProtocolVersion::TLSv1_2) => "TLSv1.2",
+        _ => "TLSv1.3",
+    };
+    // rustls prefixes TLS 1.3 suites with `TLS13_`; their IANA names begin with `TLS_`.
+    let suite = state.negotiated_cipher_suite().map(|suite| format!("{:?}", suite.suite()));
+    let cipher = suite.unwrap_or_default().replacen("TLS13_", "TLS_", 1);
+    let certificate = state.peer_certificates().and_then(|chain| super::parse(chain.first()?));
+    let client = certificate.and_then(|certificate| super::common_name(&certificate).map(str::to_owned));
+    Encryption { version: version.to_owned(), cipher, client }
 }
 
 impl AsyncRead for Stream {
@@ -69,78 +156,73 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Stream { socket, records } = self.get_mut();
-        let Some(records) = records else { return Pin::new(socket).poll_read(context, buffer) };
-        loop {
-            match records.open(buffer) {
-                Ok(true) => return Poll::Ready(Ok(())),
-                Ok(false) => {}
-                Err(error) => {
-                    // The other side hears why if that can be said at once: nobody waits for it.
-                    if let Ok(count) = socket.try_write(records.unsent()) {
-                        records.sent(count);
-                    }
-                    return Poll::Ready(Err(invalid(error)));
-                }
-            }
-            let mut received = ReadBuf::new(records.room());
-            ready!(Pin::new(&mut *socket).poll_read(context, &mut received))?;
-            match received.filled().len() {
-                // Somebody may have cut it.
-                0 => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
-                count => records.receive(count),
-            }
+        match &mut self.get_mut().0 {
+            Io::Plain(socket) => Pin::new(socket).poll_read(context, buffer),
+            Io::Tls(tls, _) => Pin::new(tls).poll_read(context, buffer),
         }
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        let Stream { socket, records } = self.get_mut();
-        let Some(records) = records else { return Pin::new(socket).poll_write(context, data) };
-        ready!(poll_send(socket, records, context))?;
-        let count = records.seal(&[data])?;
-        // What the socket does not take now is sent before anything else.
-        if let Poll::Ready(Err(error)) = poll_send(socket, records, context) {
-            return Poll::Ready(Err(error));
+        match &mut self.get_mut().0 {
+            Io::Plain(socket) => Pin::new(socket).poll_write(context, data),
+            Io::Tls(tls, _) => Pin::new(tls).poll_write(context, data),
         }
-        Poll::Ready(Ok(count))
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Stream { socket, records } = self.get_mut();
-        if let Some(records) = records {
-            ready!(poll_send(socket, records, context))?;
+        match &mut self.get_mut().0 {
+            Io::Plain(socket) => Pin::new(socket).poll_flush(context),
+            Io::Tls(tls, _) => Pin::new(tls).poll_flush(context),
         }
-        Pin::new(socket).poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Stream { socket, records } = self.get_mut();
-        if let Some(records) = records {
-            records.close();
-            ready!(poll_send(socket, records, context))?;
+        match &mut self.get_mut().0 {
+            Io::Plain(socket) => Pin::new(socket).poll_shutdown(context),
+            Io::Tls(tls, _) => Pin::new(tls).poll_shutdown(context),
         }
-        Pin::new(socket).poll_shutdown(context)
     }
 }
 
-/// Sends what is sealed.
-fn poll_send(
-    socket: &mut TcpStream,
-    records: &mut Records,
-    context: &mut Context<'_>,
-) -> Poll<io::Result<()>> {
-    while !records.unsent().is_empty() {
-        match ready!(Pin::new(&mut *socket).poll_write(context, records.unsent()))? {
-            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-            count => records.sent(count),
-        }
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.get_mut().pinned().poll_read(context, buffer)
     }
-    Poll::Ready(Ok(()))
 }
 
-/// The service for administration asks nothing of it.
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.get_mut().pinned().poll_write(context, data)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().pinned().poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().pinned().poll_shutdown(context)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().pinned().poll_write_vectored(context, data)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+}
+
+/// The administration service needs no connection metadata.
 impl Connected for Stream {
     type ConnectInfo = ();
 

@@ -4,14 +4,14 @@
 //! Frames are written by whoever sends, without waiting and one at a time, so that behind its greeting a stream that they
 //! go out on is no longer tokio's, but an [`Outlet`].
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{CONNECT_TIMEOUT, wire};
-use crate::tls::{Keyring, Purpose, Records, Stream};
+use crate::tls::{Keyring, Purpose, Stream};
 
 /// How nodes reach one another.
 #[derive(Clone, Default)]
@@ -43,14 +43,14 @@ impl Links {
 /// Where frames go out.
 pub struct Outlet {
     socket: Arc<TcpStream>,
-    records: Option<Box<Records>>,
+    tls: Option<Box<rustls::Connection>>,
 }
 
 impl Outlet {
     /// What follows the greeting.
     pub fn new(stream: Stream) -> Outlet {
-        let (socket, records) = stream.into_parts();
-        Outlet { socket: Arc::new(socket), records }
+        let (socket, tls) = stream.into_parts();
+        Outlet { socket: Arc::new(socket), tls }
     }
 
     /// For those who wait until more can be written.
@@ -62,19 +62,37 @@ impl Outlet {
     pub fn try_write(&mut self, pieces: [&[u8]; 2]) -> io::Result<usize> {
         // It would gather what the socket does not take.
         self.try_flush()?;
-        match &mut self.records {
+        match &mut self.tls {
             None => self.socket.try_write_vectored(&pieces.map(IoSlice::new)),
-            Some(records) => records.seal(&pieces),
+            Some(tls) => tls.writer().write_vectored(&pieces.map(IoSlice::new)),
         }
     }
 
     /// Sends what it has taken.
     pub fn try_flush(&mut self) -> io::Result<()> {
-        let Some(records) = &mut self.records else { return Ok(()) };
-        while !records.unsent().is_empty() {
-            let count = self.socket.try_write(records.unsent())?;
-            records.sent(count);
+        let Some(tls) = &mut self.tls else { return Ok(()) };
+        while tls.wants_write() {
+            if tls.write_tls(&mut NonBlocking(&self.socket))? == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
         }
+        Ok(())
+    }
+}
+
+/// Adapts a socket to the synchronous writer that rustls expects. A full socket yields `WouldBlock`.
+struct NonBlocking<'a>(&'a TcpStream);
+
+impl Write for NonBlocking<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.0.try_write(data)
+    }
+
+    fn write_vectored(&mut self, data: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.try_write_vectored(data)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }
