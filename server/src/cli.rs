@@ -168,7 +168,7 @@ struct StartArgs {
     #[arg(long, value_name = "HOST:PORT", env = "CAIRN_HTTP_ADDR", hide_env_values = true)]
     http_addr: Option<String>,
 
-    /// Directory with the node's certificate, as `cairn cert` makes it; without one nothing is encrypted
+    /// Directory with the node's certificate, as `cairn cert` makes it. Enables TLS and makes every client authenticate
     #[arg(long, value_name = "DIR", env = "CAIRN_CERTS_DIR", hide_env_values = true)]
     certs_dir: Option<PathBuf>,
 
@@ -392,7 +392,7 @@ async fn serve(config: &NodeConfig) -> Result<()> {
         () = signals.next() => true,
         serving = node.serving() => {
             serving?;
-            announce(&node);
+            announce(&node, config);
             false
         }
         error = node.failed() => return Err(error),
@@ -442,7 +442,7 @@ impl Signals {
 }
 
 /// Tells a person at a terminal what runs and how to reach it.
-fn announce(node: &Node) {
+fn announce(node: &Node, config: &NodeConfig) {
     let store = std::path::absolute(node.directory()).unwrap_or_else(|_| node.directory().to_owned());
     let mut text = format!("Cairn {}\n  store    {}\n", crate::VERSION, store.display());
     if let Some(Me { cluster, node }) = node.me() {
@@ -452,7 +452,19 @@ fn announce(node: &Node) {
     if let Some(http) = node.http_addr() {
         text += &format!("  HTTP     http://{http}/metrics\n");
     }
-    say(&(text + &format!("  connect  {}\n", psql(node.sql_addr()))));
+    let mut connect = psql(node.sql_addr());
+    if let Some(certs) = config.certs_dir.as_ref().filter(|_| !config.insecure) {
+        let has_certificate = certs.join("client.postgres.crt").exists();
+        let certs = certs.display();
+        if !has_certificate {
+            text += &format!("  login    cairn cert create-client postgres --certs-dir '{certs}'\n");
+        }
+        connect += &format!(
+            " \"sslmode=verify-ca sslrootcert='{certs}/ca.crt' \
+             sslcert='{certs}/client.postgres.crt' sslkey='{certs}/client.postgres.key'\""
+        );
+    }
+    say(&(text + &format!("  connect  {connect}\n")));
 }
 
 /// How a person at this machine connects.

@@ -53,7 +53,7 @@ pub struct NodeConfig {
     pub http_addr: Option<String>,
     /// Directory of the certificates; none: nothing is encrypted.
     pub certs_dir: Option<PathBuf>,
-    /// Whether whoever comes is trusted, as those on this machine are.
+    /// Whether every client may connect unencrypted, and log in as a role that has no password.
     pub insecure: bool,
     /// Bytes of the block cache.
     pub cache_bytes: usize,

@@ -1,8 +1,9 @@
 //! Who a client is.
 //!
 //! A client's certificate speaks for the role that it names. Everybody else shows by SCRAM that they know the role's
-//! password. Only where a connection is trusted, which is the case for those of this machine and with `--insecure` for
-//! all, a role without a password needs none. An unknown user is asked as a known one is, fails likewise and as late.
+//! password. A role without a password needs none only on a trusted connection: any connection with
+//! `--insecure`, or a loopback connection to a node without certificates. An unknown user gets the
+//! same exchange, error and delay as a known one.
 
 use std::time::Duration;
 

@@ -27,13 +27,18 @@ const HANDSHAKE: u8 = 0x16;
 pub struct Door {
     /// None: nothing can be encrypted.
     pub keyring: Option<Arc<Keyring>>,
-    /// Everybody is trusted as those on this machine are.
+    /// Every client may connect unencrypted, and roles without a password need not authenticate.
     pub insecure: bool,
 }
 
 impl Door {
-    /// Whether a connection from there is trusted: it may be plain, and a role without a password needs none.
+    /// Whether a client at `peer` may log in as a role that has no password without authenticating.
     fn trusts(&self, peer: SocketAddr) -> bool {
+        self.insecure || self.keyring.is_none() && peer.ip().to_canonical().is_loopback()
+    }
+
+    /// Whether a client at `peer` may connect without TLS.
+    fn allows_plaintext(&self, peer: SocketAddr) -> bool {
         self.insecure || peer.ip().to_canonical().is_loopback()
     }
 
@@ -97,7 +102,7 @@ impl Door {
         registry: &Registry,
     ) -> Result<Option<Hello>> {
         let is_trusted = self.trusts(peer);
-        if !is_trusted && stream.encryption().is_none() {
+        if !self.allows_plaintext(peer) && stream.encryption().is_none() {
             let message = format!("a connection from {} must be encrypted", peer.ip());
             let error = SqlError::new(SqlState::INVALID_AUTHORIZATION, message);
             return Err(error.hint("Connect with sslmode=verify-full, or at least sslmode=require."));

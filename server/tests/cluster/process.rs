@@ -108,7 +108,8 @@ impl Node {
         command.args(["--rpc-addr", &self.rpc_address()]);
         command.args(["--replace-after", "2s"]);
         if let Some(certs) = &self.certs {
-            command.arg("--certs-dir").arg(certs);
+            // The tests' SQL clients have no credentials. Nodes still verify each other.
+            command.arg("--insecure").arg("--certs-dir").arg(certs);
         }
         command.args(&self.options);
         if !join.is_empty() {

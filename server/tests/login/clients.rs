@@ -55,7 +55,7 @@ impl Drop for PgBouncer {
 #[tokio::test(flavor = "multi_thread")]
 async fn pgbouncer_logs_in() {
     let guarded = Guarded::start("127.0.0.1").await;
-    let admin = log_in(guarded.node.port, "postgres", None).await.unwrap();
+    let admin = log_in(guarded.node.port, "postgres", Some("admin")).await.unwrap();
     admin.batch_execute("CREATE ROLE pooler SUPERUSER LOGIN PASSWORD 'pooled'").await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let port = super::process::free_port();

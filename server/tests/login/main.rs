@@ -108,7 +108,17 @@ impl Guarded {
         let address = format!("{sql_host}:{}", process::free_port());
         let flags = ["--certs-dir", certs.to_str().unwrap(), "--sql-addr", &address];
         let node = Node::start(&root.path().join("store"), &flags);
-        let admin = log_in(node.port, "postgres", None).await.unwrap();
+        // The first login uses the commands that the node prints.
+        let printed =
+            |label: &str| node.announcement.lines().find_map(|line| line.strip_prefix(label)).unwrap();
+        let script = format!(
+            "'{}' {} && {} -Xwc \"ALTER ROLE postgres PASSWORD 'admin'\"",
+            cairn(),
+            printed("  login    cairn "),
+            printed("  connect  ")
+        );
+        process::output_of(Command::new("sh").args(["-c", &script]));
+        let admin = log_in(node.port, "postgres", Some("admin")).await.unwrap();
         admin.batch_execute("CREATE ROLE ann LOGIN PASSWORD 'secret'; CREATE ROLE open LOGIN").await.unwrap();
         Guarded { root, node }
     }
@@ -158,7 +168,7 @@ async fn a_certificate_speaks_for_its_role_only() {
     };
     let certs = guarded.root.path().join("certs");
     assert_eq!(psql("ann", &with("client.ann", &certs)).as_deref(), Ok("ann"));
-    log_in(guarded.node.port, "postgres", None)
+    log_in(guarded.node.port, "postgres", Some("admin"))
         .await
         .unwrap()
         .batch_execute("ALTER ROLE open PASSWORD 'x'")
@@ -179,13 +189,26 @@ async fn a_certificate_speaks_for_its_role_only() {
     guarded.node.stop();
 }
 
+#[tokio::test]
+async fn loopback_clients_authenticate_if_the_node_has_certificates() {
+    let guarded = Guarded::start("127.0.0.1").await;
+    for mode in ["sslmode=disable", "sslmode=verify-full"] {
+        let psql =
+            |user, password| guarded.psql(HERE, guarded.node.port, user, &format!("{mode} {password}"));
+        assert!(psql("open", "").unwrap_err().contains("no password supplied"));
+        assert!(psql("open", "password=x").unwrap_err().contains("authentication failed"));
+        assert_eq!(psql("ann", "password=secret").as_deref(), Ok("ann"));
+    }
+    guarded.node.stop();
+}
+
 /// Certificates are replaced under a running node, which shows the new ones once it was told, and keeps what it has where they
 /// cannot be used.
 #[tokio::test]
 async fn certificates_are_read_again() {
     let guarded = Guarded::start("127.0.0.1").await;
     let psql = || guarded.psql(HERE, guarded.node.port, "ann", &format!("{FULL} password=secret"));
-    let admin = log_in(guarded.node.port, "postgres", None).await.unwrap();
+    let admin = log_in(guarded.node.port, "postgres", Some("admin")).await.unwrap();
     assert_eq!(psql().as_deref(), Ok("ann"));
     for name in ["ca.crt", "ca.key", "node.crt", "node.key"] {
         std::fs::remove_file(guarded.file(name)).unwrap();
@@ -225,7 +248,7 @@ async fn from_outside_encryption_and_a_password_are_required() {
     assert!(
         psql("ann", &format!("{encrypted} password=wrong")).unwrap_err().contains("authentication failed")
     );
-    // A role without a password is one of this machine only.
+    // A role without a password needs a client certificate.
     assert!(psql("open", &format!("{encrypted} password=x")).unwrap_err().contains("authentication failed"));
     assert!(
         psql("postgres", &format!("{encrypted} password=x")).unwrap_err().contains("authentication failed")
