@@ -191,6 +191,10 @@ struct StartArgs {
     #[arg(long, value_name = "N", env = "CAIRN_MAX_CONNECTIONS", hide_env_values = true)]
     max_connections: Option<usize>,
 
+    /// Sessions within --max-connections that only superusers may open [default: 3]
+    #[arg(long, value_name = "N", env = "CAIRN_SUPERUSER_RESERVED_CONNECTIONS", hide_env_values = true)]
+    superuser_reserved_connections: Option<usize>,
+
     /// Where the node is, the widest first, such as region=eu,zone=a: votes go to nodes that are far apart
     #[arg(long, value_name = "KEY=VALUE,…", env = "CAIRN_LOCALITY", hide_env_values = true, value_parser = parse_locality)]
     locality: Option<Locality>,
@@ -351,6 +355,9 @@ fn start(args: StartArgs) -> Result<()> {
         insecure: args.insecure.or(file.insecure).unwrap_or(defaults.insecure),
         cache_bytes: args.cache_size.or(file.cache_size.map(|size| size.0)).unwrap_or(defaults.cache_bytes),
         max_connections: args.max_connections.or(file.max_connections).unwrap_or(defaults.max_connections),
+        superuser_reserved_connections: args
+            .superuser_reserved_connections
+            .or(file.superuser_reserved_connections),
         replace_after: (args.replace_after.or(file.replace_after.map(|time| time.0)))
             .unwrap_or(defaults.replace_after),
         keep_leases: args.keep_leases.or(file.keep_leases).unwrap_or(defaults.keep_leases),

@@ -34,6 +34,8 @@ pub struct ConfigFile {
     pub cache_size: Option<Bytes>,
     /// `--max-connections`
     pub max_connections: Option<usize>,
+    /// `--superuser-reserved-connections`
+    pub superuser_reserved_connections: Option<usize>,
     /// `--replace-after`
     pub replace_after: Option<Time>,
     /// `--keep-leases`

@@ -8,6 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
+use crate::unauthenticated::SocketPool;
+
 /// A request's line and headers may take this much.
 const MAX_REQUEST_BYTES: usize = 8 << 10;
 
@@ -24,10 +26,12 @@ pub trait Status: Send + Sync + 'static {
 
 /// Answers requests for ever.
 pub async fn serve(listener: TcpListener, status: Arc<dyn Status>) {
+    let mut pool = SocketPool::for_http();
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
-                tokio::spawn(connection(stream, Arc::clone(&status)));
+            Ok((stream, peer)) => {
+                let slot = pool.admit(peer.ip()).await;
+                tokio::spawn(slot.run(connection(stream, Arc::clone(&status))));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an HTTP connection");

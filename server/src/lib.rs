@@ -24,6 +24,7 @@ pub mod stopped;
 pub mod store_directory;
 pub mod tls;
 pub mod transport;
+mod unauthenticated;
 
 pub use error::{Error, Result};
 

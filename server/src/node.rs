@@ -22,6 +22,7 @@ use crate::connection::door::Door;
 use crate::connection::gate::Gate;
 use crate::connection::listener::Listener;
 use crate::connection::registry::{Phase, Registry};
+use crate::connection::thread::{STACK, Threads};
 use crate::error::{Error, Result, reason};
 use crate::http;
 use crate::metrics::Metrics;
@@ -33,6 +34,9 @@ use crate::transport::{Links, Me, TcpTransport};
 
 /// Memory for messages above a mebibyte, of all connections together.
 const MESSAGE_BUDGET: usize = 512 << 20;
+
+/// Default of `superuser_reserved_connections`, as in PostgreSQL.
+const DEFAULT_RESERVED_CONNECTIONS: usize = 3;
 
 /// What a node is started with.
 #[derive(Clone, Debug)]
@@ -59,6 +63,9 @@ pub struct NodeConfig {
     pub cache_bytes: usize,
     /// Sessions at a time.
     pub max_connections: usize,
+    /// Session slots that only superusers may take; must be less than `max_connections`. `None` means
+    /// 3, or fewer if that would leave no slot for other roles.
+    pub superuser_reserved_connections: Option<usize>,
     /// A node that is away for so long is replaced, if this one has the lease.
     pub replace_after: Duration,
     /// Leases stay where they are, however much nodes have to do: see [`crate::cluster::balance`].
@@ -83,6 +90,7 @@ impl Default for NodeConfig {
             insecure: false,
             cache_bytes: 256 << 20,
             max_connections: 1000,
+            superuser_reserved_connections: None,
             replace_after: Duration::from_secs(300),
             keep_leases: false,
             range_max_bytes: None,
@@ -129,6 +137,8 @@ pub struct Node {
     directory: StoreDirectory,
     /// The transport's.
     _rpc_thread: OwnThread,
+    /// Runs TLS handshakes and authentication, so that a flood of logins cannot delay other tasks.
+    _login_thread: OwnThread,
 }
 
 impl Node {
@@ -155,6 +165,7 @@ impl Node {
     pub async fn launch(config: &NodeConfig, hooks: Hooks) -> Result<Node> {
         // First what is quick to find wrong: recovery may take a second.
         let keyring = config.certs_dir.as_deref().map(Keyring::load).transpose()?.map(Arc::new);
+        let registry = session_registry(config)?;
         let links = Links(keyring.clone());
         let is_safe = config.insecure || keyring.is_some();
         let let_in = if is_safe { Reach::Everywhere } else { Reach::Here(WITHOUT_CERTIFICATES) };
@@ -194,11 +205,11 @@ impl Node {
             )));
         }
 
-        let registry = Registry::new(config.max_connections, Arc::new(SystemRng));
         let clients = Arc::clone(&registry);
         let (place, told) =
             Place::new(file, rpc_address.clone(), sql_address, links.clone(), clients, config);
-        let rpc_thread = OwnThread::start()?;
+        let rpc_thread = OwnThread::start("cairn-rpc")?;
+        let login_thread = OwnThread::start("cairn-login")?;
         let transport = {
             let _entered = rpc_thread.enter();
             let socket = rpc_socket.into_std().and_then(TcpListener::from_std);
@@ -213,7 +224,10 @@ impl Node {
         let door = Door { keyring, insecure: config.insecure };
         let listener = Listener::new(gate.clone(), Arc::clone(&registry), Budget::new(MESSAGE_BUDGET), door);
         let (stop_sql, stopped) = oneshot::channel();
-        let sql_listener = tokio::spawn(listener.serve(sql_socket, stopped));
+        let sql_listener = {
+            let _entered = login_thread.enter();
+            tokio::spawn(listener.serve(sql_socket, stopped))
+        };
         let engine = Arc::new(OnceLock::new());
         let status = NodeStatus {
             place: Arc::clone(&place),
@@ -253,6 +267,7 @@ impl Node {
             http_listener,
             directory,
             _rpc_thread: rpc_thread,
+            _login_thread: login_thread,
         })
     }
 
@@ -358,14 +373,37 @@ impl Node {
     }
 }
 
+/// Creates the session registry. Lowers `max_connections` to what the file descriptor limit allows,
+/// because otherwise the descriptors would run out before the reserved slots are reached.
+fn session_registry(config: &NodeConfig) -> Result<Arc<Registry>> {
+    let limit = config.max_connections.min(Threads::most());
+    if limit < config.max_connections {
+        tracing::warn!(
+            requested = config.max_connections,
+            limit,
+            "lowered max_connections to fit the open file limit (ulimit -n)"
+        );
+    }
+    let default = DEFAULT_RESERVED_CONNECTIONS.min(limit.saturating_sub(1));
+    let reserved = config.superuser_reserved_connections.unwrap_or(default);
+    if reserved >= limit {
+        return Err(Error::new(format!(
+            "--superuser-reserved-connections ({reserved}) must be less than --max-connections ({limit})"
+        )));
+    }
+    Ok(Registry::with_reserved(limit, reserved, Arc::new(SystemRng)))
+}
+
 /// A thread for what must not wait behind syncs, scans and compactions: other nodes take one that is silent for dead.
 struct OwnThread(Option<tokio::runtime::Runtime>);
 
 impl OwnThread {
-    fn start() -> Result<OwnThread> {
+    fn start(name: &str) -> Result<OwnThread> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
-            .thread_name("cairn-rpc")
+            .thread_name(name)
+            // A login may load the catalog, which needs as much stack as a statement.
+            .thread_stack_size(STACK)
             .enable_all()
             .build()
             .map_err(|error| Error::new(format!("cannot start threads: {}", reason(&error))))?;

@@ -142,6 +142,7 @@ impl Opening {
         }
         place.clients.belongs_to(me.node);
         let _ = sql.max_connections.set(place.clients.limit());
+        let _ = sql.reserved_connections.set(place.clients.reserved());
         if let Some(keyring) = place.links.0.clone() {
             sql.on_reload(Box::new(move || keyring.reload()));
         }

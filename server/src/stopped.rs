@@ -37,6 +37,7 @@ use crate::connection::door::Door;
 use crate::connection::gate::Gate;
 use crate::connection::listener::Listener;
 use crate::connection::registry::Registry;
+use crate::connection::thread::Threads;
 use crate::disk::DirectoryDisk;
 use crate::error::{Error, Result, reason};
 use crate::folder::Folder;
@@ -143,7 +144,7 @@ impl StoppedNode {
             sql.map_err(|why| Error::new(format!("cannot serve the store in {}: {why}", path.display())))?;
         let gate = Gate::default();
         gate.open(sql);
-        let registry = Registry::new(MAX_CONNECTIONS, Arc::new(SystemRng));
+        let registry = Registry::new(MAX_CONNECTIONS.min(Threads::most()), Arc::new(SystemRng));
         let door = Door { keyring: None, insecure };
         let listener = Listener::new(gate, registry, Budget::new(MESSAGE_BUDGET), door);
         let (stop_sql, stopped) = oneshot::channel();

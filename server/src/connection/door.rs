@@ -15,7 +15,7 @@ use super::authentication::{Way, authenticate};
 use super::backend::Connect;
 use super::listener::FAREWELL_TIMEOUT;
 use super::output;
-use super::registry::Registry;
+use super::registry::{Registration, Registry};
 use super::startup::{self, Greeting, Hello};
 use crate::tls::{Certificates, Keyring, NODE, Stream};
 
@@ -48,8 +48,8 @@ impl Door {
         stream: TcpStream,
         peer: SocketAddr,
         sql: &C,
-        registry: &Registry,
-    ) -> Option<(Stream, Hello)> {
+        registry: &Arc<Registry>,
+    ) -> Option<(Stream, Hello, Registration)> {
         let server = stream.local_addr();
         // The same for the exchange that is bound to them, whatever replaces them meanwhile.
         let certificates = self.keyring.as_ref().map(|keyring| keyring.current());
@@ -75,13 +75,13 @@ impl Door {
             Err(error) => Err(error),
         };
         match admitted {
-            Ok(hello) => {
-                let mut hello = hello?;
+            Ok(admitted) => {
+                let (mut hello, registration) = admitted?;
                 hello.client.connection = server.ok().map(|server| {
                     let (client, server, encryption) = (end(peer), end(server), stream.encryption().cloned());
                     Arc::new(ConnectionInfo { client, server, encryption })
                 });
-                Some((stream, hello))
+                Some((stream, hello, registration))
             }
             Err(error) => {
                 tracing::info!(%peer, %error, "a client is not let in");
@@ -91,7 +91,7 @@ impl Door {
         }
     }
 
-    /// Whether the client may have a session; `None`: it has left.
+    /// Authenticates the client and takes a session slot. Returns `None` if the client disconnected.
     async fn admit<C: Connect>(
         &self,
         stream: &mut Stream,
@@ -99,8 +99,8 @@ impl Door {
         peer: SocketAddr,
         certificates: Option<&Certificates>,
         sql: &C,
-        registry: &Registry,
-    ) -> Result<Option<Hello>> {
+        registry: &Arc<Registry>,
+    ) -> Result<Option<(Hello, Registration)>> {
         let is_trusted = self.trusts(peer);
         if !self.allows_plaintext(peer) && stream.encryption().is_none() {
             let message = format!("a connection from {} must be encrypted", peer.ip());
@@ -115,8 +115,11 @@ impl Door {
         };
         let user = &hello.client.user;
         let credentials = sql.credentials(user).await?;
-        let is_there = authenticate(stream, user, &way, credentials, registry.rng()).await?;
-        Ok(is_there.then_some(hello))
+        let is_superuser = credentials.is_superuser;
+        if !authenticate(stream, user, &way, credentials, registry.rng()).await? {
+            return Ok(None);
+        }
+        Ok(Some((hello, registry.register(is_superuser)?)))
     }
 }
 

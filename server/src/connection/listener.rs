@@ -20,16 +20,15 @@ use super::backend::{Backend, Connect};
 use super::door::{Door, refuse};
 use super::output::Output;
 use super::reader::{Budget, Reader};
-use super::registry::{Handle, Phase, Registry};
+use super::registry::{Handle, Phase, Registration, Registry};
 use super::startup::{self, Hello};
 use super::thread::Threads;
 use super::{Connection, Ending};
+use crate::tls::Detached;
+use crate::unauthenticated::{SocketPool, SocketSlot};
 
 /// For all that comes before a session, as PostgreSQL's `authentication_timeout`.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Connections beyond the sessions that there may be: those that are still finding out whether they get one.
-const GREETINGS: usize = 1000;
 
 /// How long a client that does not read may delay its connection's end.
 pub(super) const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,79 +58,70 @@ impl<C: Connect + Clone> Listener<C> {
     /// others within `drain`.
     pub async fn serve(self, listener: TcpListener, stop: oneshot::Receiver<Duration>) {
         let mut connections = JoinSet::new();
-        let most = (self.registry.limit() + GREETINGS).min(Threads::most());
+        let mut pool = SocketPool::for_sql(self.registry.limit());
+        let registry = Arc::clone(&self.registry);
+        let shared = Arc::new(self);
         let mut stop = std::pin::pin!(stop);
         let drain = loop {
             tokio::select! {
                 biased;
                 drain = &mut stop => break drain.unwrap_or_default(),
+                Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 accepted = listener.accept() => match accepted {
-                    Ok((_, peer)) if connections.len() >= most => {
-                        tracing::debug!(%peer, "too many connections");
+                    Ok((stream, peer)) => {
+                        let slot = pool.admit(peer.ip()).await;
+                        connections.spawn(Arc::clone(&shared).connection(stream, peer, slot));
                     }
-                    Ok((stream, peer)) => match self.start(stream, peer) {
-                        Ok(connection) => {
-                            connections.spawn(connection);
-                        }
-                        Err(error) => tracing::warn!(%peer, %error, "a connection cannot be served"),
-                    },
                     // Out of file descriptors, mostly: those in use will come free.
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a connection");
                         sleep(Duration::from_millis(100)).await;
                     }
                 },
-                Some(_) = connections.join_next(), if !connections.is_empty() => {}
             }
         };
         drop(listener);
-        self.registry.enter(Phase::Draining);
+        registry.enter(Phase::Draining);
         if timeout(drain, all(&mut connections)).await.is_ok() {
             return;
         }
-        tracing::info!(sessions = self.registry.count(), "ending transactions that are still open");
-        self.registry.enter(Phase::Killed);
+        tracing::info!(sessions = registry.count(), "ending transactions that are still open");
+        registry.enter(Phase::Killed);
         if timeout(KILL_TIMEOUT, all(&mut connections)).await.is_err() {
-            tracing::warn!(sessions = self.registry.count(), "sessions did not end in time: dropped");
+            tracing::warn!(sessions = registry.count(), "sessions did not end in time: dropped");
         }
     }
 
-    /// Serves a connection on its thread; completes when it has ended.
-    fn start(
-        &self,
-        stream: TcpStream,
-        peer: SocketAddr,
-    ) -> io::Result<impl Future<Output = ()> + Send + use<C>> {
+    /// Authenticates a client, then serves its session on a new thread. Until it has a session, a
+    /// client costs one file descriptor and can be evicted.
+    async fn connection(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, slot: SocketSlot) {
         if let Err(error) = tune(&stream) {
             tracing::debug!(%error, "cannot set socket options");
         }
-        // From the listener's poll loop to that of the thread.
-        let stream = stream.into_std()?;
-        self.threads.start(self.connection(stream, peer))
+        let login = Box::pin(self.door.let_in(stream, peer, &self.sql, &self.registry));
+        let (stream, hello, registration) = match slot.run(timeout(STARTUP_TIMEOUT, login)).await {
+            Some(Ok(Some(admitted))) => admitted,
+            Some(Ok(None)) | None => return,
+            Some(Err(_)) => return tracing::debug!(%peer, "authentication timed out"),
+        };
+        let session = stream.detach().map(|stream| Box::pin(self.session(stream, hello, registration)));
+        match session.and_then(|session| self.threads.start(session)) {
+            Ok(ended) => ended.await,
+            Err(error) => tracing::warn!(%peer, %error, "cannot start a session thread"),
+        }
     }
 
-    fn connection(
+    fn session(
         &self,
-        stream: std::net::TcpStream,
-        peer: SocketAddr,
+        stream: Detached,
+        hello: Hello,
+        registration: Registration,
     ) -> impl Future<Output = ()> + Send + use<C> {
-        let (sql, registry, budget) =
-            (self.sql.clone(), Arc::clone(&self.registry), Arc::clone(&self.budget));
-        let door = self.door.clone();
+        let (sql, budget) = (self.sql.clone(), Arc::clone(&self.budget));
         async move {
-            let stream = match TcpStream::from_std(stream) {
+            let stream = match stream.attach() {
                 Ok(stream) => stream,
-                Err(error) => return tracing::warn!(%peer, %error, "a connection cannot be served"),
-            };
-            let let_in = door.let_in(stream, peer, &sql, &registry);
-            let (stream, hello) = match timeout(STARTUP_TIMEOUT, let_in).await {
-                Ok(Some(greeted)) => greeted,
-                Ok(None) => return,
-                Err(_) => return tracing::debug!(%peer, "no session in time"),
-            };
-            let registration = match registry.register() {
-                Ok(registration) => registration,
-                Err(error) => return refuse(stream, &error).await,
+                Err(error) => return tracing::warn!(%error, "cannot move a socket to its session thread"),
             };
             let handle = registration.handle();
             let session = match sql.connect(handle.id(), ClientInfo::clone(&hello.client)) {

@@ -46,6 +46,8 @@ pub struct Registry {
     /// Where the numbers of this node's sessions begin.
     first_id: AtomicU32,
     limit: usize,
+    /// Slots within `limit` that only superusers may take.
+    reserved: usize,
     rng: Arc<dyn Rng>,
     handles: Mutex<BTreeMap<u32, Arc<Handle>>>,
     /// Passes requests to cancel on to other nodes.
@@ -58,11 +60,17 @@ pub type PassOn = Box<dyn Fn(u32, &[u8]) + Send + Sync>;
 impl Registry {
     /// An empty registry for up to `limit` sessions.
     pub fn new(limit: usize, rng: Arc<dyn Rng>) -> Arc<Registry> {
+        Registry::with_reserved(limit, 0, rng)
+    }
+
+    /// Creates a registry for up to `limit` sessions whose last `reserved` slots are for superusers.
+    pub fn with_reserved(limit: usize, reserved: usize, rng: Arc<dyn Rng>) -> Arc<Registry> {
         Arc::new(Registry {
             phase: AtomicU8::new(Phase::Serving as u8),
             next_id: AtomicU32::new(1),
             first_id: AtomicU32::new(0),
             limit,
+            reserved,
             rng,
             handles: Mutex::default(),
             elsewhere: OnceLock::new(),
@@ -85,6 +93,11 @@ impl Registry {
         self.limit
     }
 
+    /// Returns the number of slots that only superusers may take.
+    pub fn reserved(&self) -> usize {
+        self.reserved
+    }
+
     /// How far the node's end has come.
     pub fn phase(&self) -> Phase {
         Phase::from_byte(self.phase.load(Ordering::SeqCst))
@@ -104,7 +117,7 @@ impl Registry {
     }
 
     /// A place for a new session, until the registration is dropped.
-    pub fn register(self: &Arc<Registry>) -> Result<Registration, SqlError> {
+    pub fn register(self: &Arc<Registry>, is_superuser: bool) -> Result<Registration, SqlError> {
         if self.phase() != Phase::Serving {
             return Err(SqlError::new(SqlState::CANNOT_CONNECT_NOW, "the database system is shutting down"));
         }
@@ -115,6 +128,10 @@ impl Registry {
         let mut handles = self.handles.lock();
         if handles.len() >= self.limit {
             return Err(SqlError::new(SqlState::TOO_MANY_CONNECTIONS, "sorry, too many clients already"));
+        }
+        if !is_superuser && self.limit - handles.len() <= self.reserved {
+            let message = "remaining connection slots are reserved for non-replication superuser connections";
+            return Err(SqlError::new(SqlState::TOO_MANY_CONNECTIONS, message));
         }
         let id = loop {
             let number = self.next_id.fetch_add(1, Ordering::Relaxed) % SESSIONS_OF_NODE;

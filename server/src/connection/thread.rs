@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// Bytes of a thread's stack, of which only those are there that were used. Statements nest deeply, most of all where the
 /// compiler does not optimize: 2 MiB have been too few.
-const STACK: usize = 8 << 20;
+pub(crate) const STACK: usize = 8 << 20;
 
 /// Events that a poll loop takes at a time: there is one socket, and whatever wakes the thread.
 const EVENTS: usize = 8;
@@ -54,7 +54,7 @@ impl Default for Threads {
 }
 
 impl Threads {
-    /// Most connections at a time: half of the files that the process may have open are for the store.
+    /// Returns how many sessions fit into half of the process's file descriptor limit.
     pub fn most() -> usize {
         let files = getrlimit(Resource::Nofile).current;
         files.map_or(usize::MAX, |files| usize::try_from(files / 2 / FILES).unwrap_or(usize::MAX))

@@ -45,6 +45,7 @@ use tonic::transport::{Endpoint, Server, Uri};
 use crate::cluster::admin::AdminServer;
 use crate::error::reason;
 use crate::tls::{Purpose, Stream};
+use crate::unauthenticated::{SocketPool, SocketSlot};
 use incoming::Incoming;
 pub use link::Links;
 use link::Outlet;
@@ -73,10 +74,6 @@ const PROBE: Duration = Duration::from_millis(300);
 /// Who asks for no sign of life for so long is gone; and so is who gives none on a connection for administration, where
 /// nobody repeats what was under way.
 const SILENCE: Duration = Duration::from_secs(5);
-
-/// Most connections that have yet to say who they are, with those for signs of life. More are closed at once: they would take memory
-/// and files from the node, whoever they are.
-const GREETINGS: usize = 1000;
 
 /// Requests under way may delay the transport's end this long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -310,20 +307,19 @@ async fn listen(
     stop: watch::Receiver<bool>,
 ) {
     let mut streams = JoinSet::new();
+    let mut pool = SocketPool::for_rpc();
     let mut stop = std::pin::pin!(stopped(stop));
     loop {
         let accepted = tokio::select! {
             biased;
             () = &mut stop => return,
-            accepted = listener.accept() => accepted,
             Some(_) = streams.join_next() => continue,
+            accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((_, address)) if streams.len() >= GREETINGS => {
-                tracing::debug!(%address, "too many connections that do not say who they are");
-            }
-            Ok((socket, _)) => {
-                streams.spawn(sort(Arc::clone(&shared), socket, for_admin.clone()));
+            Ok((socket, peer)) => {
+                let slot = pool.admit(peer.ip()).await;
+                streams.spawn(sort(Arc::clone(&shared), socket, slot, for_admin.clone()));
             }
             Err(error) => {
                 // Out of files, most likely: it passes.
@@ -335,22 +331,30 @@ async fn listen(
 }
 
 /// A peer's stream, or somebody who speaks gRPC?
-async fn sort(shared: Arc<Shared>, socket: TcpStream, for_admin: mpsc::Sender<io::Result<Stream>>) {
+async fn sort(
+    shared: Arc<Shared>,
+    socket: TcpStream,
+    slot: SocketSlot,
+    for_admin: mpsc::Sender<io::Result<Stream>>,
+) {
     // Without it answers wait for acknowledgements. Nothing else depends on it.
     let _ = socket.set_nodelay(true);
     let (_, patience) = patience(&shared.links);
-    match timeout(patience, shared.links.accept(socket)).await {
-        Ok(Ok((socket, Purpose::Frames))) => match timeout(patience, shared.receive(socket)).await {
-            // Its end is the other side's to tell of.
-            Ok(Ok(Some(socket))) => drop(wire::answer_probes(socket).await),
-            Ok(Ok(None)) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "a stream is not taken"),
-            Err(_) => tracing::debug!("a stream is not taken: its greeting takes too long"),
-        },
-        // An error: there is no such service, or it has ended.
-        Ok(Ok((socket, Purpose::Administration))) => drop(for_admin.send(Ok(socket)).await),
-        Ok(Err(error)) => tracing::debug!(%error, "a connection is not taken"),
-        Err(_) => {}
+    let handshake = async {
+        match timeout(patience, shared.links.accept(socket)).await?? {
+            (socket, Purpose::Frames) => timeout(patience, shared.receive(socket)).await?,
+            (socket, Purpose::Administration) => {
+                // An error: there is no such service, or it has ended.
+                drop(for_admin.send(Ok(socket)).await);
+                io::Result::Ok(None)
+            }
+        }
+    };
+    match slot.run(handshake).await {
+        // The peer reports the end of its probe stream.
+        Some(Ok(Some(socket))) => drop(wire::answer_probes(socket).await),
+        Some(Ok(None)) | None => {}
+        Some(Err(error)) => tracing::debug!(%error, "rejected an RPC connection"),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod clients;
 mod interceptor;
+mod limits;
 #[path = "../node/process.rs"]
 #[allow(dead_code, reason = "shared with tests that need more of it")]
 mod process;

@@ -21,10 +21,14 @@ pub struct Node {
 impl Node {
     /// Starts a node on `store` with further flags.
     pub fn start(store: &Path, flags: &[&str]) -> Node {
+        Node::start_with(Command::new(super::cairn()), store, flags)
+    }
+
+    /// Starts a node through `command`, which must execute the binary with the arguments added here.
+    pub fn start_with(mut command: Command, store: &Path, flags: &[&str]) -> Node {
         let own_address = format!("127.0.0.1:{}", free_port());
         let given = flags.iter().position(|flag| *flag == "--sql-addr").map(|at| flags[at + 1]);
         let port = given.unwrap_or(&own_address).rsplit_once(':').unwrap().1.parse().unwrap();
-        let mut command = Command::new(super::cairn());
         command.arg("start").arg("--store").arg(store);
         if given.is_none() {
             command.args(["--sql-addr", &own_address]);

@@ -36,7 +36,7 @@ impl Connect for Puppeteer {
     type Session = Puppet;
 
     async fn credentials(&self, user: &str) -> Result<Credentials> {
-        Ok(Credentials { has_password: false, verifier: Verifier::mock(b"", user) })
+        Ok(Credentials { has_password: false, is_superuser: false, verifier: Verifier::mock(b"", user) })
     }
 
     fn connect(&self, _: u32, client: ClientInfo) -> Result<Puppet> {

@@ -326,6 +326,9 @@ impl Session {
         if let Some(most) = node.max_connections.get() {
             settings.fix("max_connections", &most.to_string());
         }
+        if let Some(reserved) = node.reserved_connections.get() {
+            settings.fix("superuser_reserved_connections", &reserved.to_string());
+        }
         let catalog = node.catalog();
         begin_with(&mut settings, &login, &database, &catalog.roles);
         for (name, value) in &client.settings {

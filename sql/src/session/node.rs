@@ -127,6 +127,8 @@ pub struct SqlNode {
     reload: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// How many clients the node serves at once, where somebody counts them.
     pub max_connections: OnceLock<usize>,
+    /// How many of those slots only superusers may take.
+    pub reserved_connections: OnceLock<usize>,
 }
 
 /// A session in the registry.
@@ -242,6 +244,7 @@ impl SqlNode {
             secret,
             reload: OnceLock::new(),
             max_connections: OnceLock::new(),
+            reserved_connections: OnceLock::new(),
             db,
         });
         let collector = Arc::downgrade(&node);

@@ -19,6 +19,8 @@ pub struct Credentials {
     pub has_password: bool,
     /// What the password is held against. Where there is none, nothing passes it.
     pub verifier: Verifier,
+    /// Whether the role may take a reserved connection slot once it has authenticated.
+    pub is_superuser: bool,
 }
 
 impl SqlNode {
@@ -35,7 +37,12 @@ impl SqlNode {
         let mock = Verifier::mock(self.secret(), user);
         let now = self.db().store().env().clock.wall_micros();
         let has_expired = role.is_some_and(|role| role.has_expired(now));
-        Ok(Credentials { has_password, verifier: password.filter(|_| !has_expired).unwrap_or(mock) })
+        let is_superuser = role.is_some_and(|role| role.is_superuser);
+        Ok(Credentials {
+            has_password,
+            is_superuser,
+            verifier: password.filter(|_| !has_expired).unwrap_or(mock),
+        })
     }
 
     /// The role of somebody who has logged in, if it may begin a session.

@@ -227,6 +227,7 @@ static OWN: &[Definition] = &[
     ),
     reported("standard_conforming_strings", "on", Kind::Only("on"), "Backslashes in '…' are ordinary."),
     setting("statement_timeout", "0", MILLIS, "Longest run of a statement."),
+    setting("superuser_reserved_connections", "3", Kind::Fixed, "Connection slots reserved for superusers."),
     setting("synchronize_seqscans", "off", Kind::Only("off"), "Whether scans begin where others are."),
     setting(
         "synchronous_commit",
@@ -355,7 +356,6 @@ static FIXED: &[(&str, &str)] = &[
     ("max_worker_processes", "0"),
     ("recovery_target_timeline", "latest"),
     ("shared_preload_libraries", ""),
-    ("superuser_reserved_connections", "0"),
     ("synchronous_standby_names", ""),
     ("track_commit_timestamp", "off"),
     ("wal_level", "minimal"),
