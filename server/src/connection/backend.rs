@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_sql::session::{ClientInfo, Credentials, Format, Outcome, ResultSink, Session, TransactionStatus};
+use cairn_sql::session::{
+    ClientInfo, Credentials, Format, NoticeObserver, Outcome, ResultSink, Session, TransactionStatus,
+};
 use cairn_sql::{Result, SqlError};
 use cairn_txn::CancelToken;
 
@@ -33,6 +35,7 @@ pub trait Backend: Send + 'static {
     fn on_terminate(&self, _terminate: Arc<dyn Fn() + Send + Sync>) {}
     fn on_notification(&self, _wake: Arc<dyn Fn() + Send + Sync>) {}
     fn notifications(&mut self, _sink: &mut dyn ResultSink) {}
+    fn observe_notices(&mut self, _observer: Arc<dyn NoticeObserver>) {}
     fn will_settle(&mut self) {}
     fn settle(&mut self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
@@ -112,6 +115,10 @@ impl Backend for Session {
 
     fn on_notification(&self, wake: Arc<dyn Fn() + Send + Sync>) {
         Session::on_notification(self, wake);
+    }
+
+    fn observe_notices(&mut self, observer: Arc<dyn NoticeObserver>) {
+        Session::observe_notices(self, observer);
     }
 
     fn notifications(&mut self, sink: &mut dyn ResultSink) {

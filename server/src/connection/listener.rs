@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::backend::{Backend, Connect};
 use super::door::{Door, refuse};
+use super::notice_relay::NoticeRelay;
 use super::output::Output;
 use super::reader::{Budget, Reader};
 use super::registry::{Handle, Phase, Registration, Registry};
@@ -136,17 +137,21 @@ impl<C: Connect + Clone> Listener<C> {
 }
 
 /// Serves a session to its end.
-async fn serve<B, R, W>(session: B, hello: Hello, reader: Reader<R>, write: W, handle: &Arc<Handle>)
+async fn serve<B, R, W>(mut session: B, hello: Hello, reader: Reader<R>, write: W, handle: &Arc<Handle>)
 where
     B: Backend,
     R: AsyncRead + Unpin + Send,
-    W: AsyncWrite + Unpin + Send,
+    W: AsyncWrite + Unpin + Send + 'static,
 {
-    let mut output = Output::new(write, Arc::clone(handle));
+    let relay = NoticeRelay::new(write);
+    session.observe_notices(relay.clone());
+    let relay_task = tokio::spawn(Arc::clone(&relay).run());
+    let mut output = Output::new(relay, Arc::clone(handle));
     startup::welcome(&mut output, &hello, handle, &session);
     let mut connection = Connection::new(session, reader, output, Arc::clone(handle));
     // A broken assertion in one session must not take the others along.
     let ending = AssertUnwindSafe(connection.serve()).catch_unwind().await;
+    relay_task.abort();
     let Connection { mut session, mut output, reader, .. } = connection;
     let ending = match ending {
         Ok(ending) => ending,

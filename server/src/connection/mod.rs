@@ -16,6 +16,7 @@ pub mod door;
 mod frontend;
 pub mod gate;
 pub mod listener;
+mod notice_relay;
 mod output;
 mod pause;
 mod reader;
@@ -421,7 +422,8 @@ where
         sent.map_err(|_| Ending::Quiet)
     }
 
-    /// Ends a message of the extended protocol; its answer waits for the pipeline's end.
+    /// Ends a message of the extended protocol. An error is sent at once, because the client may
+    /// wait for it before it sends Sync; other responses wait for the end of the pipeline.
     async fn finish_extended(&mut self, result: Result<(), Failure>) -> Result<(), Ending> {
         match result {
             Ok(()) => {}
@@ -431,12 +433,12 @@ where
             }
             Err(Failure::Ending(ending)) => return Err(ending),
         }
-        let is_full = self.output.is_full();
+        let must_send = self.skipping || self.output.is_full();
         // Others wait for what a COMMIT has left, the log among them: only for an answer that is sent at once is it put off.
-        if is_full || !self.reader.sees_sync() {
+        if must_send || !self.reader.sees_sync() {
             self.session.settle().await;
         }
-        if is_full {
+        if must_send {
             return self.send().await;
         }
         Ok(())

@@ -1,10 +1,9 @@
 //! The writing half of a connection: messages to the client are encoded into one buffer, which is
-//! sent when a pipeline ends or much has gathered.
+//! sent when a pipeline ends or fails, or the buffer is full. [`NoticeRelay`] sends notices sooner.
 
 use std::borrow::Cow;
 use std::future::{poll_fn, ready};
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -18,6 +17,7 @@ use cairn_sql::types::{Datum, TextContext, Type, TypeKind, write_binary, write_t
 use cairn_sql::{Result, SqlError, SqlState};
 use tokio::io::AsyncWrite;
 
+use super::notice_relay::NoticeRelay;
 use super::registry::Handle;
 use super::watch::Pace;
 
@@ -32,7 +32,7 @@ const MAX_MESSAGE: usize = 0x3fff_fffe;
 
 /// The writing half.
 pub struct Output<W> {
-    stream: W,
+    relay: Arc<NoticeRelay<W>>,
     buffer: Vec<u8>,
     /// Bytes of `buffer` that are sent already.
     written: usize,
@@ -55,10 +55,10 @@ pub struct Output<W> {
 }
 
 impl<W: AsyncWrite + Unpin + Send> Output<W> {
-    /// An empty buffer in front of `stream`.
-    pub fn new(stream: W, handle: Arc<Handle>) -> Output<W> {
+    /// An empty buffer in front of the relay's stream.
+    pub fn new(relay: Arc<NoticeRelay<W>>, handle: Arc<Handle>) -> Output<W> {
         Output {
-            stream,
+            relay,
             buffer: Vec::with_capacity(KEPT / 4),
             written: 0,
             sent: 0,
@@ -94,6 +94,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
 
     /// Forgets everything unsent. After a panic the end may be half a message.
     pub fn clear(&mut self) {
+        self.relay.rewind(self.sent);
         self.buffer.clear();
         self.written = 0;
         (self.refused, self.is_held) = (None, false);
@@ -136,6 +137,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
 
     /// ReadyForQuery
     pub fn ready_for_query(&mut self, status: TransactionStatus) {
+        self.relay.end_request();
         let status = match status {
             TransactionStatus::Idle => b'I',
             TransactionStatus::Active => b'T',
@@ -151,26 +153,18 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
 
     /// Sends what is buffered.
     pub async fn send(&mut self) -> Result<()> {
+        self.sent += self.relay.begin_write(&mut self.buffer, self.sent);
         poll_fn(|cx| self.poll_send(cx)).await
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        while self.broken.is_none() && self.written < self.buffer.len() {
-            match Pin::new(&mut self.stream).poll_write(cx, &self.buffer[self.written..]) {
-                Poll::Ready(Ok(0)) => self.broken = Some(io::ErrorKind::WriteZero.into()),
-                Poll::Ready(Ok(n)) => self.written += n,
-                Poll::Ready(Err(error)) => self.broken = Some(error),
-                // A client that does not read must not hold up the end of the node, nor its own.
-                Poll::Pending if self.is_killed(cx) => {
-                    self.broken = Some(io::ErrorKind::TimedOut.into());
-                }
-                Poll::Pending => return Poll::Pending,
-            }
-        }
-        // An encrypted stream may have taken more than it has sent.
         if self.broken.is_none() {
-            match Pin::new(&mut self.stream).poll_flush(cx) {
-                Poll::Ready(flushed) => self.broken = flushed.err(),
+            let mut unsent = &self.buffer[self.written..];
+            let progress = self.relay.poll_write_all(cx, &mut unsent);
+            self.written = self.buffer.len() - unsent.len();
+            match progress {
+                Poll::Ready(result) => self.broken = result.err(),
+                // A client that does not read must not hold up the end of the node, nor its own.
                 Poll::Pending if self.is_killed(cx) => self.broken = Some(io::ErrorKind::TimedOut.into()),
                 Poll::Pending => return Poll::Pending,
             }
@@ -197,7 +191,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
 
     /// Ends the stream.
     pub async fn shutdown(&mut self) {
-        let _ = poll_fn(|cx| Pin::new(&mut self.stream).poll_shutdown(cx)).await;
+        let _ = poll_fn(|cx| self.relay.poll_shutdown(cx)).await;
     }
 
     fn begin(&mut self, kind: u8) -> usize {
@@ -248,6 +242,16 @@ pub fn fatal(error: &SqlError) -> Vec<u8> {
     let mut buffer = Vec::new();
     report(&mut buffer, b'E', "FATAL", error, "", Encoding::default());
     buffer
+}
+
+/// Appends a NoticeResponse to `buffer`.
+pub fn encode_notice(buffer: &mut Vec<u8>, severity: Severity, notice: &SqlError, encoding: Encoding) {
+    let severity = match severity {
+        Severity::Notice => "NOTICE",
+        Severity::Warning => "WARNING",
+        Severity::Info => "INFO",
+    };
+    report(buffer, b'N', severity, notice, "", encoding);
 }
 
 /// ErrorResponse or NoticeResponse.
@@ -350,6 +354,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn row(&mut self, row: &[Datum], columns: &[OutputColumn], formats: &[Format]) {
+        self.relay.result_buffered();
         let start = self.begin(b'D');
         self.buffer.put_u16(row.len() as u16);
         for (i, (datum, column)) in row.iter().zip(columns).enumerate() {
@@ -381,7 +386,10 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn client_encoding(&mut self, encoding: Encoding) {
-        self.encoding = encoding;
+        if self.encoding != encoding {
+            self.encoding = encoding;
+            self.relay.set_encoding(encoding);
+        }
     }
 
     fn time_limit(&mut self, timeout: Option<Duration>) {
@@ -392,6 +400,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
         if !self.is_held {
             self.pace.complete();
         }
+        self.relay.result_buffered();
         self.buffer.put_u8(b'C');
         self.buffer.put_u32(tag.len() as u32 + 5);
         self.buffer.put_slice(tag.as_bytes());
@@ -407,12 +416,9 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn notice(&mut self, severity: Severity, notice: &SqlError) {
-        let severity = match severity {
-            Severity::Notice => "NOTICE",
-            Severity::Warning => "WARNING",
-            Severity::Info => "INFO",
-        };
-        report(&mut self.buffer, b'N', severity, notice, "", self.encoding);
+        let start = self.buffer.len();
+        encode_notice(&mut self.buffer, severity, notice, self.encoding);
+        self.relay.notice_buffered(self.sent + start, &self.buffer[start..]);
     }
 
     fn parameter_status(&mut self, name: &str, value: &str) {
@@ -435,6 +441,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn copy_data(&mut self, data: &[u8]) {
+        self.relay.result_buffered();
         let start = self.begin(b'd');
         self.buffer.put_slice(data);
         self.end(start);
@@ -456,6 +463,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
         if self.written > 0 || mark < self.sent {
             return false;
         }
+        self.relay.rewind(mark);
         self.buffer.truncate(mark - self.sent);
         self.refused = None;
         true
@@ -463,11 +471,22 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
 
     fn cut(&mut self, mark: usize) -> Option<Vec<u8>> {
         let whole = self.written == 0 && mark >= self.sent;
-        whole.then(|| self.buffer.split_off(mark - self.sent))
+        whole.then(|| {
+            self.relay.rewind(mark);
+            self.buffer.split_off(mark - self.sent)
+        })
     }
 
     fn put(&mut self, encoded: &[u8]) {
-        self.buffer.put_slice(encoded);
+        let mut rest = encoded;
+        while let Some(&[kind, length @ ..]) = rest.first_chunk::<5>() {
+            let (message, after) = rest.split_at(1 + u32::from_be_bytes(length) as usize);
+            if kind == b'N' {
+                self.relay.notice_buffered(self.mark(), message);
+            }
+            self.buffer.put_slice(message);
+            rest = after;
+        }
     }
 
     fn answered(&self, mark: usize) -> Option<Cow<'_, [u8]>> {
@@ -477,6 +496,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
 
     fn hold(&mut self, holds: bool) {
         self.is_held = holds;
+        self.relay.set_muted(holds);
     }
 
     fn is_full(&self) -> bool {

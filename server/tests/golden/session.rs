@@ -148,6 +148,8 @@ impl Session {
 
     /// Adds what comes up to a message of which `last` is true; returns its kind.
     fn until(&mut self, last: impl Fn(u8) -> bool, text: &mut String) -> u8 {
+        // Where the notices at the end of `text` begin.
+        let mut notices_start = text.len();
         loop {
             let mut header = [0; 5];
             if let Err(error) = self.stream.read_exact(&mut header) {
@@ -163,7 +165,17 @@ impl Session {
                     let (channel, payload) = (fields.text(), fields.text());
                     *text += &format!("NOTIFICATION {} {} from {whose}\n", shown(&channel), shown(&payload));
                 }
+                // The notices of a slow statement arrive before its RowDescription. Always show them
+                // after it, so that the transcript does not depend on timing.
+                b'T' => {
+                    let notices = text.split_off(notices_start);
+                    show(b'T', &body, text);
+                    *text += &notices;
+                }
                 kind => show(kind, &body, text),
+            }
+            if !matches!(header[0], b'N' | b'1' | b'2') {
+                notices_start = text.len();
             }
             if last(header[0]) {
                 return header[0];

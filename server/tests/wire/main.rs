@@ -3,6 +3,7 @@
 
 mod client;
 mod fields;
+mod notices;
 mod puppet;
 
 use std::error::Error;

@@ -24,6 +24,7 @@ mod inferred;
 mod lock_table;
 mod metrics;
 mod node;
+mod notice_queue;
 mod notify;
 mod outlast;
 mod past;
@@ -81,6 +82,7 @@ use cursor::Cursors;
 pub use elsewhere::{Signal, check_signal};
 pub use metrics::SqlMetrics;
 pub use node::{Building, SessionEntry, SqlNode};
+pub use notice_queue::NoticeObserver;
 use notify::{Announced, Settling};
 pub use past::snapshot_name;
 use plan_cache::{Compiled, PlanCache};
@@ -709,7 +711,13 @@ impl Session {
 
     /// Sends a notice, unless the client does not want it.
     fn tell(&self, severity: Severity, notice: &SqlError, sink: &mut dyn ResultSink) {
-        if self.wants(severity) {
+        if !self.wants(severity) {
+            return;
+        }
+        if self.routines.is_inside() {
+            // The sink of a nested statement does not lead to the client.
+            self.routines.notices.push(severity, notice.clone());
+        } else {
             sink.notice(severity, notice);
         }
     }

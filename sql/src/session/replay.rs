@@ -10,6 +10,9 @@
 //! serializable as if the client had been slower. What its answers depend on beside the database stays the same: the
 //! transaction's time and the statement's, settings, and what functions get from elsewhere ([`super::drawn`]).
 //!
+//! The exception is notices, which the connection may send early ([`super::NoticeObserver`]): a
+//! client can see one that only an abandoned attempt raised.
+//!
 //! **Locks stay** ([`cairn_txn::Txn::start_over`]), since a client may rely on what it has locked. So what a transaction was
 //! too late for cannot change again before it is through, and mostly it runs once more and no more. Where the locks are gone (a
 //! deadlock, a leaseholder that has died) it is run again only if no answer that the client has came with one.

@@ -713,7 +713,9 @@ impl Session {
                 effects.objects.lock().settle();
             }
             let warnings = std::mem::take(&mut effects.warnings);
-            self.routines.notices.extend(warnings.into_iter().map(|warning| (Severity::Warning, warning)));
+            for warning in warnings.into_iter().filter(|_| self.wants(Severity::Warning)) {
+                self.routines.notices.push(Severity::Warning, warning);
+            }
             (std::mem::take(&mut effects.settings), std::mem::take(&mut effects.announced))
         };
         self.note_announced(announced)?;

@@ -564,13 +564,13 @@ impl Session {
         Ok(())
     }
 
-    /// Sends the notices that routines have raised.
+    /// Passes the queued notices to `sink`, unless it belongs to a nested statement.
     pub(in crate::session) fn tell_notices(&mut self, sink: &mut dyn ResultSink) {
-        if self.routines.notices.is_empty() {
+        if self.routines.is_inside() {
             return;
         }
-        for (severity, notice) in std::mem::take(&mut self.routines.notices) {
-            self.tell(severity, &notice, sink);
+        for (severity, notice) in self.routines.notices.take() {
+            sink.notice(severity, &notice);
         }
     }
 }

@@ -27,8 +27,8 @@ use crate::expr::Program;
 use crate::plpgsql::Code;
 use crate::types::{Field, Type, TypeKind};
 
-use super::Severity;
 use super::constraints::Timing;
+use super::notice_queue::NoticeQueue;
 use super::settings::{Modes, Saved};
 pub use call::{Event, Firing};
 use prepare::Ready;
@@ -53,8 +53,8 @@ pub struct Routines {
     kept: Option<Box<Kept>>,
     /// How many transactions procedures have ended.
     ended: u64,
-    /// What the client is told as soon as something is sent.
-    pub notices: Vec<(Severity, crate::SqlError)>,
+    /// Notices that have not reached the outermost statement's sink.
+    pub notices: NoticeQueue,
     /// What they take, where there are any.
     bytes_of_notices: usize,
     /// The tables of statements around that change rows.

@@ -681,7 +681,7 @@ impl Session {
         }
         let (line, what) = frame.routine.code.lines[frame.at];
         let raised = raised.context(format!("{} line {line} at {what}", frame.routine.shown));
-        // The client is told when the statement around is through, or a part of its rows.
+        // The notice stays queued until the outermost statement returns rows or ends.
         let fields = raised.fields();
         let texts = [&fields.detail, &fields.hint, &fields.context].into_iter().flatten();
         let bytes = size_of::<Fields>() + fields.message.len() + texts.map(String::len).sum::<usize>();
@@ -691,7 +691,7 @@ impl Session {
                 .detail("The statement has raised more notices than are kept until it is through."));
         }
         self.routines.bytes_of_notices = waiting + bytes;
-        self.routines.notices.push((severity, raised));
+        self.routines.notices.push(severity, raised);
         Ok(())
     }
 }

@@ -285,9 +285,7 @@ impl Session {
             formats: Arc::new([]),
         };
         let mut sink = Collected::default();
-        let done = self.run_utility(work, &mut sink, false).await;
-        self.routines.notices.append(&mut sink.notices);
-        done?;
+        self.run_utility(work, &mut sink, false).await?;
         self.check_in_use(utility)?;
         let count = sink.tag.rsplit(' ').next().and_then(|count| count.parse().ok());
         Ok(Outcome { columns: sink.columns, count: count.unwrap_or(sink.rows.len() as u64), rows: sink.rows })
