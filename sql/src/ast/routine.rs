@@ -93,8 +93,8 @@ pub enum SettingValue {
 pub enum RoutineBody {
     /// AS: the text, and where it begins in the statement, if it stands there as it is.
     Source(String, Option<usize>),
-    /// BEGIN ATOMIC or RETURN, as written.
-    Sql(String),
+    /// BEGIN ATOMIC or RETURN as written, and its byte offset in the statement.
+    Sql(String, usize),
 }
 
 /// Routines as DROP and ALTER name them.

@@ -16,7 +16,7 @@ use crate::ast::{
     self, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Overriding, QueryBody, SelectItem, Update,
 };
 use crate::catalog::privilege::Rights;
-use crate::catalog::{ColumnDesc, Identity, PolicyCommand, TableDesc};
+use crate::catalog::{ColumnDesc, Identity, NamedMember, PolicyCommand, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::CastContext;
@@ -67,6 +67,12 @@ impl Binder<'_> {
         }
         let alias = insert.alias.as_ref().map_or(target.name(), |alias| alias.name.as_str());
         let mut seen = self.seen(&target, alias, 0, Verb::Insert)?;
+        self.declare_row(
+            target.named(),
+            &mut seen,
+            insert.alias.as_ref().map(|_| alias),
+            insert.table.position,
+        );
         let given = match insert.source.as_ref().map(|query| &query.body) {
             Some(QueryBody::Values(rows)) => rows[0].len(),
             _ => 0,
@@ -86,6 +92,7 @@ impl Binder<'_> {
                 _ => self.inserted_query(&table, &targets, listed, query)?,
             },
         };
+        self.note(|notes| notes.insert_widths.insert(insert.table.position, given.len()));
         let columns = distinct(&targets);
         self.need_target(&target, &columns[..given.len()], Rights::INSERT);
         let values = self.inserted_values(&table, &columns, given)?;
@@ -435,6 +442,13 @@ impl Binder<'_> {
                     return Err(no_arbiter());
                 }
                 self.check_arbiters(table, &[found], clause)?;
+                self.note(|notes| {
+                    notes.members.insert(NamedMember {
+                        object: table.id,
+                        name: name.name.clone(),
+                        is_constraint: true,
+                    })
+                });
                 Some([found].into())
             }
         };
@@ -459,7 +473,9 @@ impl Binder<'_> {
         }
         let mut scope = Scope::of(existing);
         // `excluded` is reached by its name only.
-        scope.relations.push(self.seen(target, "excluded", table.columns.len(), Verb::Insert)?);
+        let mut excluded = self.seen(target, "excluded", table.columns.len(), Verb::Insert)?;
+        self.declare_row(target.named(), &mut excluded, Some("excluded"), clause.position);
+        scope.relations.push(excluded);
         self.levels.push(Level::new(scope, Clause::Other("ON CONFLICT DO UPDATE")));
         let bound: Result<_> = (|| {
             let assignments = self.assignments(target, seen, update)?;
@@ -606,6 +622,7 @@ impl Binder<'_> {
     ) -> Result<(Target, Plan, Scope)> {
         let target = self.target(name, verb)?;
         let (mut plan, mut relation) = self.rows_of(&target, verb, commands)?;
+        self.declare_row(target.named(), &mut relation, None, name.position);
         match alias {
             Some(alias) => relation.alias = alias.name.name.clone(),
             None => relation.schema = Some(self.catalog.schema_name(target.schema())),
@@ -810,13 +827,13 @@ fn distinct(columns: &[usize]) -> Vec<usize> {
 
 /// A column's position in its table.
 pub fn column_position(table: &TableDesc, name: &Ident) -> Result<usize> {
-    table.columns.iter().position(|c| c.name == name.name && !c.hidden).ok_or_else(|| {
-        SqlError::new(
-            SqlState::UNDEFINED_COLUMN,
-            format!("column \"{}\" of relation \"{}\" does not exist", name.name, table.name),
-        )
-        .at(name.position)
-    })
+    table.columns.iter().position(|c| c.name == name.name && !c.hidden).ok_or_else(|| no_column(table, name))
+}
+
+/// Returns the 42703 error for a column that `table` lacks.
+pub(super) fn no_column(table: &TableDesc, name: &Ident) -> SqlError {
+    let message = format!("column \"{}\" of relation \"{}\" does not exist", name.name, table.name);
+    SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(name.position)
 }
 
 fn is_plain_values(query: &ast::Query) -> bool {

@@ -28,7 +28,7 @@ impl Binder<'_> {
             self.check_schema(schema, found.schema, position)?;
             return Ok(Some(found));
         }
-        if (self.is_stored || self.is_body) && schema.is_none() {
+        if self.ignores_search_path() && schema.is_none() {
             return Ok(None);
         }
         let operands = |desc: &Arc<TableDesc>| desc.operator.as_ref().map(OperatorDesc::operands);

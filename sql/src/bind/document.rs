@@ -75,7 +75,7 @@ impl Binder<'_> {
             }
         }
         let Some((columns, row, of)) = found else { return Ok(None) };
-        let shown = columns.iter().filter(|column| !column.hidden);
+        let shown = columns.iter().filter(|column| column.is_in_row());
         // A type's own names count, whatever an alias calls them.
         let fields = row.and_then(|row| self.settings.text.fields(row));
         let names = match fields.filter(|fields| fields.len() == shown.clone().count()) {
@@ -113,7 +113,9 @@ impl Binder<'_> {
     fn row_of_table(&self, expr: &Expr) -> Option<Arc<TableDesc>> {
         let ExprKind::Cast { operand, ty } = &expr.kind else { return None };
         let is_null = matches!(operand.kind, ExprKind::Literal(Literal::Null)) && !ty.array;
-        let table = is_null.then(|| self.catalog.table(ty.schema.as_deref(), &ty.name))??;
+        // Text that is being stored binds the cast instead, which records the type.
+        let table = (is_null && self.notes.is_none())
+            .then(|| self.catalog.table(ty.schema.as_deref(), &ty.name))??;
         (table.has_rows() || table.is_view()).then_some(table)
     }
 

@@ -234,6 +234,10 @@ impl Binder<'_> {
                 return Err(error.at(item.order.expr.position));
             }
             let expr = &item.order.expr;
+            if self.notes.is_some() {
+                // `new_row_expression` keeps its own notes, but a stored statement needs them too.
+                self.over_row(expr, &table.name, named, own_name, Purpose::Key)?;
+            }
             let bound = self.new_row_expression(expr, &table.name, named, Purpose::Key)?;
             match column_of(expr, &table.name) {
                 Some(_) => columns.extend(table.position_of(bound.columns[0])),

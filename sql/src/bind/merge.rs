@@ -33,6 +33,7 @@ impl Binder<'_> {
         }
         let changed = self.target(&merge.table, Verb::Update)?;
         let (target, mut relation) = self.rows_of(&changed, Verb::Update, &[PolicyCommand::Select])?;
+        self.declare_row(changed.named(), &mut relation, None, merge.table.position);
         if let Some(alias) = &merge.alias {
             rename(&mut relation, alias, "table")?;
         }

@@ -139,6 +139,7 @@ impl Binder<'_> {
             settings: Vec::new(),
             source: String::new(),
             sql_body: None,
+            bindings: None,
             aggregate: Some(aggregate),
         })
     }

@@ -129,7 +129,7 @@ impl Binder<'_> {
             check_determined(self.shown(kind), kind, &inputs, "result")?;
         }
         let options = &create.options;
-        let is_sql_body = matches!(create.body, Some(RoutineBody::Sql(_)));
+        let is_sql_body = matches!(create.body, Some(RoutineBody::Sql(..)));
         let language = match options.language.as_ref().map(|language| language.name.as_str()) {
             Some("sql") => Language::Sql,
             Some("plpgsql") => Language::PlPgSql,
@@ -153,15 +153,20 @@ impl Binder<'_> {
         let (source, sql_body, position) = match &create.body {
             None => return Err(invalid("no function body specified")),
             Some(RoutineBody::Source(text, position)) => (text.clone(), None, *position),
-            Some(RoutineBody::Sql(_)) if language != Language::Sql => {
+            Some(RoutineBody::Sql(..)) if language != Language::Sql => {
                 return Err(invalid("inline SQL function body only valid for language SQL"));
             }
-            Some(RoutineBody::Sql(text)) => (String::new(), Some(text.clone()), None),
+            Some(RoutineBody::Sql(..)) if inputs.iter().copied().any(is_open) => {
+                return Err(invalid(
+                    "SQL function with unquoted function body cannot have polymorphic arguments",
+                ));
+            }
+            Some(RoutineBody::Sql(text, position)) => (String::new(), Some(text.clone()), Some(*position)),
         };
         if language == Language::Sql && matches!(result.ty.kind, TypeKind::Trigger | TypeKind::EventTrigger) {
             return Err(invalid(format!("SQL functions cannot return type {}", self.shown(result.ty))));
         }
-        let routine = RoutineDesc {
+        let mut routine = RoutineDesc {
             is_procedure: create.is_procedure,
             args,
             rows: if result.is_set { 1000.0 } else { 0.0 },
@@ -176,18 +181,21 @@ impl Binder<'_> {
             settings: Vec::new(),
             source,
             sql_body,
+            bindings: None,
             aggregate: None,
         };
+        let uses = self.bind_new_body(&create.name.name, &mut routine, position)?;
         let session = self.settings.values.as_ref().map(|values| values.session.clone());
         let unchecked = session.and_then(|session| session.setting("check_function_bodies"));
         if unchecked.as_deref() != Some("off") {
-            self.check_body(&create.name, &routine, position)?;
+            self.check_body(&create.name, &routine, position.filter(|_| !is_sql_body))?;
         }
         Ok(NewRoutine {
             name: create.name.clone(),
             replace: create.replace,
             routine,
             options: options.clone(),
+            uses,
         })
     }
 
@@ -308,9 +316,8 @@ impl Binder<'_> {
         kinds.collect::<Result<_>>().map(Some)
     }
 
-    /// Fails where a body cannot be run; `place`: where it stands in the statement, if it does so literally.
-    fn check_body(&mut self, of: &ObjectName, routine: &RoutineDesc, place: Option<usize>) -> Result<()> {
-        let (schema, name) = (of.schema.as_deref(), of.name.as_str());
+    /// Describes a call of a routine that is not in the catalog yet.
+    fn sample_call(&self, name: &str, routine: &RoutineDesc) -> Result<Called> {
         let desc = Arc::new(TableDesc {
             name: name.to_owned(),
             kind: RelationKind::Routine,
@@ -323,7 +330,31 @@ impl Binder<'_> {
             true => Type::new(concrete(arg.ty.kind, element)),
             false => arg.ty,
         });
-        let called = self.called(&desc, args.collect(), element, 0)?;
+        self.called(&desc, args.collect(), element, 0)
+    }
+
+    /// Replaces a SQL-standard body, which starts at byte `start` of the statement, with its stored
+    /// form. Returns the versions of the relations that it uses.
+    fn bind_new_body(
+        &self,
+        name: &str,
+        routine: &mut RoutineDesc,
+        start: Option<usize>,
+    ) -> Result<Vec<(Oid, u64)>> {
+        let Some(source) = &routine.sql_body else { return Ok(Vec::new()) };
+        let body = self.bind_body(&self.sample_call(name, routine)?, source).map_err(|mut error| {
+            let position = &mut error.fields_mut().position;
+            *position = position.zip(start).and_then(|(position, start)| position.checked_add(start));
+            error
+        })?;
+        (routine.sql_body, routine.bindings) = (Some(body.text), Some(body.bindings));
+        Ok(body.versions)
+    }
+
+    /// Fails where a body cannot be run; `place`: where it stands in the statement, if it does so literally.
+    fn check_body(&mut self, of: &ObjectName, routine: &RoutineDesc, place: Option<usize>) -> Result<()> {
+        let (schema, name) = (of.schema.as_deref(), of.name.as_str());
+        let called = self.sample_call(name, routine)?;
         let others = match routine.result.ty.kind {
             TypeKind::Trigger => trigger_variables(None),
             TypeKind::EventTrigger => event_variables(),

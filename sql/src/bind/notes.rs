@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Binder;
 use super::coerce::NOWHERE;
 use super::scope::{Relation, ScopeColumn};
-use crate::catalog::{Oid, ViewRelation};
+use crate::ast::Ident;
+use crate::catalog::{Bindings, FIRST_USER_OID, NamedMember, Oid, ViewRelation};
 use crate::error::Result;
 use crate::types::{Datum, Type, TypeKind};
 
@@ -43,6 +44,12 @@ pub struct Notes {
     pub cases: BTreeMap<usize, Type>,
     /// Where casts stand that change nothing.
     pub idle_casts: BTreeSet<usize>,
+    /// Routine arguments that are referenced by name: the argument's index, and the field if any.
+    pub parameters: BTreeMap<usize, (usize, Option<String>)>,
+    /// Number of columns that an INSERT supplies, by the position of its table.
+    pub insert_widths: BTreeMap<usize, usize>,
+    /// Fields and constraints that are referenced by name.
+    pub members: BTreeSet<NamedMember>,
     /// Relations of the catalog, with what is used of them.
     pub used: Vec<ViewRelation>,
     /// Their versions, as far as they are the users'.
@@ -68,6 +75,11 @@ pub struct NotedColumn {
 }
 
 impl Notes {
+    /// Returns the bindings to store with a text printed from these notes.
+    pub(super) fn bindings(&self) -> Bindings {
+        Bindings { relations: self.used.clone(), members: self.members.iter().cloned().collect() }
+    }
+
     /// The relation of a column, and its place there.
     pub fn place_of(&self, column: &NotedColumn) -> Option<(&NotedRelation, usize)> {
         let relation = self.relations.get(&column.relation?)?;
@@ -147,6 +159,39 @@ impl Binder<'_> {
             let columns = columns.map(|column| (column.name.clone(), column.source.1)).collect();
             notes.relations.insert(relation.position, NotedRelation { id, columns });
         });
+    }
+
+    /// Records that the name `parts` refers to a routine argument or to one of its fields.
+    pub(super) fn note_parameter(&self, parts: &[Ident], position: usize) {
+        let Some(variables) = self.variables().filter(|_| self.notes.is_some()) else { return };
+        let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
+        let Some((variable, used)) = variables.find(&names) else { return };
+        let field = parts.get(used).map(|field| field.name.clone());
+        field.iter().for_each(|field| self.note_field(variable.ty, field));
+        self.note(|notes| notes.parameters.insert(position, (variable.slot, field)));
+    }
+
+    /// Records that `parts.*` expands to the fields of a routine argument.
+    pub(super) fn note_parameter_star(&self, parts: &[Ident], position: usize) {
+        let Some(variables) = self.variables().filter(|_| self.notes.is_some()) else { return };
+        let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
+        let Some((variable, _)) = variables.find(&names) else { return };
+        let fields = variable.fields.as_deref().unwrap_or_default();
+        fields.iter().for_each(|field| self.note_field(variable.ty, &field.name));
+        self.note(|notes| {
+            notes.parameters.insert(position, (variable.slot, None));
+            notes.fields.insert(position, fields.iter().map(|field| field.name.clone()).collect());
+        });
+    }
+
+    /// Records a reference to the field `name` of the row type `row`.
+    pub(super) fn note_field(&self, row: Type, name: &str) {
+        let object = row.kind.oid();
+        if object >= FIRST_USER_OID {
+            self.note(|notes| {
+                notes.members.insert(NamedMember { object, name: name.to_owned(), is_constraint: false })
+            });
+        }
     }
 
     /// A constant got its type from where it stands.

@@ -417,6 +417,7 @@ impl Binder<'_> {
             );
             Err(SqlError::new(state, message).at(place.column.position))
         };
+        self.note_field(ty, &name.name);
         let shown = self.shown(ty.kind);
         let Some(fields) = self.settings.text.fields(ty.kind).map(<[_]>::to_vec) else {
             return refused(SqlState::DATATYPE_MISMATCH, format!("its type {shown} is not a composite type"));

@@ -32,7 +32,7 @@ impl Binder<'_> {
     /// A name has led to something in a schema, for which the plan takes the right where the name says it.
     pub(super) fn use_schema(&mut self, name: &ObjectName, schema: Oid) -> Result<()> {
         let said = name.schema.as_ref().and_then(|said| self.catalog.schema_oid(said));
-        if let Some(said) = said.filter(|said| !self.settings.text.is_open_to_author(*said)) {
+        if let Some(said) = said {
             let position = self.within.is_empty().then_some(name.position);
             self.needs.add_schema(self.on_behalf(), said, position);
         }
@@ -42,7 +42,7 @@ impl Binder<'_> {
     /// Fails where a name that has `said` a schema, or an OID, leads into one that the role may not use. That is asked at once:
     /// what is defined with the name has no plan, and keeps the OID.
     pub(super) fn check_schema(&self, said: Option<&str>, schema: Oid, position: usize) -> Result<()> {
-        if said.is_none() || self.is_stored || self.is_body {
+        if said.is_none() || self.ignores_search_path() {
             return Ok(());
         }
         self.settings.text.check_schema_by_oid(schema).map_err(|error| at(error, position))
@@ -51,6 +51,15 @@ impl Binder<'_> {
     /// Something is done to columns of a target's table, or to its rows. The statement takes rights on what it names, and the
     /// owners of views take them on what is below those.
     pub(super) fn need_target(&mut self, target: &Target, columns: &[usize], rights: Rights) {
+        self.note(|notes| {
+            let (named, shown) = (target.named(), target.views().next_back().map(|(_, shown)| shown));
+            for (n, column) in named.columns.iter().enumerate() {
+                let position = shown.map_or(Some(n), |shown| shown.get(n).copied().flatten());
+                if position.is_some_and(|position| columns.contains(&position)) {
+                    notes.use_column((named.id, column.attnum));
+                }
+            }
+        });
         let mut by = self.on_behalf();
         for (view, shown) in target.views().rev() {
             self.needs.add(by, view.id, rights);

@@ -7,6 +7,7 @@ use super::coerce::{NOWHERE, choose, signature};
 use super::open::{Open, array_of, concrete, element_of, result_type};
 use super::scope::{APPLIED, AppliedBy, Clause, Level, Scope};
 use crate::ast::{Expr, FunctionCall, Ident, ObjectName, TypeName};
+use crate::catalog::extension::has_function;
 use crate::catalog::privilege::Rights;
 use crate::catalog::routine::{ArgDesc, ArgMode, Language, is_open};
 use crate::catalog::{Oid, RoutineDesc, TableDesc};
@@ -132,7 +133,11 @@ impl Binder<'_> {
             let found = call.name.name.parse().ok().and_then(|oid| self.catalog.relation(oid));
             return found.into_iter().filter(|desc| desc.routine.is_some()).collect();
         }
-        if (self.is_stored || self.is_body) && call.name.schema.is_none() {
+        // Stored text keeps the schema of an extension's function. A routine that is created there
+        // later must not capture the call.
+        let is_extension =
+            || (self.is_stored || self.body_bindings().is_some()) && has_function(&call.name.name);
+        if self.ignores_search_path() && call.name.schema.is_none() || is_extension() {
             // The catalog's texts mean built-in ones by that, wherever who uses them looks for names.
             return Vec::new();
         }

@@ -3,31 +3,34 @@
 //! As in PostgreSQL, they are followed before anything runs: the statement becomes several, which run in turn and see what those
 //! before them have done. The rows that it is about, OLD and NEW, are an item of FROM of every command.
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::coerce::NOWHERE;
 use super::notes::Notes;
 use super::scope::{Clause, Level, Relation, Scope, ScopeColumn};
 use super::select::project_items;
+use super::sql_body::check_round_trip;
 use super::{Binder, view};
 use crate::ast::{
     Alias, CreateRule, Delete, Distinct, Expr, ExprKind, Ident, Insert, ObjectName, Query, QueryBody, Select,
     SelectItem, Statement, TableRef, Update,
 };
-use crate::catalog::dependency::{ObjectRef, Part};
-use crate::catalog::{FIRST_USER_OID, Oid, RuleDesc, RuleEvent, TableDesc};
+use crate::catalog::{Oid, RuleDesc, RuleEvent, TableDesc, ViewDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::parse::{parse_expression, parse_one, quote_identifier};
-use crate::plan::OutputColumn;
+use crate::parse::{parse_expression, parse_one};
 use crate::plan::logical::{CommonTable, Op, Plan};
 use crate::plan::physical::Turn;
-use crate::types::domain::split;
-use crate::types::{Datum, TypeKind};
+use crate::plan::print::{self, Layout, RuleClause};
+use crate::plan::{NewRule, OutputColumn, PlanSettings, with_stack};
 
 /// What a rule's commands call the rows of OLD and NEW in FROM.
 pub(super) const CHANGED: &str = "*changed*";
+
+/// OLD and NEW, with the pseudo-positions under which [`Notes`] records them.
+pub const RULE_ROWS: [(&str, usize); 2] = [("old", NOWHERE - 1), ("new", NOWHERE - 2)];
 
 /// The rules that are being followed.
 #[derive(Default)]
@@ -54,15 +57,6 @@ fn event_of(statement: &Statement) -> Option<RuleEvent> {
         Statement::Insert(_) => Some(RuleEvent::Insert),
         Statement::Update(_) => Some(RuleEvent::Update),
         Statement::Delete(_) => Some(RuleEvent::Delete),
-        _ => None,
-    }
-}
-
-fn target_of(statement: &Statement) -> Option<&ObjectName> {
-    match statement {
-        Statement::Insert(insert) => Some(&insert.table),
-        Statement::Update(update) => Some(&update.table),
-        Statement::Delete(delete) => Some(&delete.table),
         _ => None,
     }
 }
@@ -217,18 +211,29 @@ fn columns_at(table: &TableDesc, offset: usize) -> Vec<Scalar> {
     columns.map(|(index, column)| Scalar::Column { index: index + offset, ty: column.ty }).collect()
 }
 
-/// The routines, operators, types and sequences that a text names.
-fn noted(notes: &Notes) -> Vec<ObjectRef> {
-    let called = notes.routines.values().chain(notes.operators.values()).copied();
-    let types = notes
-        .types
-        .values()
-        .map(|(ty, domain)| domain.map_or(ty.kind.element().unwrap_or(ty.kind).oid(), |oid| split(oid).0));
-    let relations = notes.constants.values().filter_map(|(value, ty)| match value {
-        Datum::Oid(id) if ty.kind == TypeKind::Regclass => Some(*id),
-        _ => None,
-    });
-    called.chain(types).chain(relations).map(ObjectRef::whole).collect()
+/// Returns the descriptor within which a rule's text is bound. It supplies the stored column names,
+/// and makes privilege checks apply to the table's owner.
+fn context_of(table: &TableDesc, rule: &RuleDesc) -> Arc<TableDesc> {
+    let view = rule
+        .bindings
+        .as_ref()
+        .map(|bindings| ViewDesc { relations: bindings.relations.clone(), ..ViewDesc::default() });
+    Arc::new(TableDesc { id: rule.id, owner: table.owner, view, ..TableDesc::default() })
+}
+
+/// Parses a rule's texts, in the order of [`RuleDesc::texts`].
+fn clauses_of(rule: &RuleDesc) -> Result<Vec<RuleClause>> {
+    let condition =
+        rule.condition.iter().map(|text| parse_expression(text).map(Box::new).map(RuleClause::Condition));
+    condition
+        .chain(rule.actions.iter().map(|text| command(text).map(Box::new).map(RuleClause::Action)))
+        .collect()
+}
+
+/// Returns a copy of `rule` with other texts, given in the order of [`RuleDesc::texts`].
+fn with_texts(rule: &RuleDesc, mut texts: impl Iterator<Item = String>) -> RuleDesc {
+    let condition = rule.condition.as_ref().and_then(|_| texts.next());
+    RuleDesc { condition, actions: texts.collect(), ..rule.clone() }
 }
 
 impl Changed {
@@ -336,6 +341,13 @@ impl Binder<'_> {
     /// Makes of a change what a relation's rules say.
     fn follow(&mut self, table: &Arc<TableDesc>, statement: &Statement) -> Result<Plan> {
         let Some(event) = event_of(statement) else { return self.plain(statement) };
+        if self.notes.is_some() {
+            // A statement that is being stored or deparsed is rewritten only when it runs.
+            let outer = self.following.replaced.replace(table.id);
+            let plan = self.plain(statement);
+            self.following.replaced = outer;
+            return plan;
+        }
         if self.following.events.contains(&(table.id, event)) {
             let message = format!("infinite recursion detected in rules for relation \"{}\"", table.name);
             return Err(SqlError::new(SqlState(*b"42P17"), message));
@@ -369,10 +381,13 @@ impl Binder<'_> {
         let (rows, scope) = changed.rows(table);
         let (mut steps, mut answer, mut returned) = (Vec::new(), None, None);
         for rule in rules {
-            // What they do is done on behalf of the relation's owner.
-            let of = Arc::new(TableDesc { id: rule.id, owner: table.owner, ..TableDesc::default() });
+            let rule = &*self.bound_rule(table, rule)?;
+            let of = context_of(table, rule);
+            let scope = self.apart(of.clone(), 1, |binder| Ok(binder.rule_scope(table, scope.clone())))?;
             let rows = match &rule.condition {
-                Some(text) => self.apart(of.clone(), 1, |b| b.only(rows.clone(), &scope, text))?,
+                Some(text) => {
+                    self.apart(of.clone(), 1, |b| b.only(rows.clone(), &scope, &parse_expression(text)?))?
+                }
                 None => rows.clone(),
             };
             for text in &rule.actions {
@@ -417,13 +432,12 @@ impl Binder<'_> {
     }
 
     /// Those of a plan's rows that a rule's condition is true for.
-    fn only(&mut self, plan: Plan, scope: &Scope, condition: &str) -> Result<Plan> {
-        let condition = parse_expression(condition)?;
+    fn only(&mut self, plan: Plan, scope: &Scope, condition: &Expr) -> Result<Plan> {
         // Unlike commands, it may name columns without OLD or NEW in front.
         let columns = scope.relations.iter().flat_map(|relation| relation.columns.iter().cloned());
         let scope = Scope { relations: scope.relations.clone(), columns: columns.collect() };
         self.levels.push(Level::new(scope, Clause::Other("WHERE")));
-        let filtered = self.filter(plan, &condition);
+        let filtered = self.filter(plan, condition);
         self.levels.pop();
         filtered
     }
@@ -437,20 +451,23 @@ impl Binder<'_> {
     ) -> Result<Plan> {
         let mut plan = self.plain(statement)?;
         for rule in table.rules.iter().filter(|rule| rule.event == event && rule.is_instead) {
+            let rule = &*self.bound_rule(table, rule)?;
             let Some(condition) = &rule.condition else { continue };
             let Some((changed, input)) = Changed::of(&mut plan.op).filter(|_| !table.is_view()) else {
                 return Err(SqlError::unsupported("this statement with a conditional rule"));
             };
             let scope = scope_of(table, changed.old.as_deref(), changed.new.as_deref());
-            let of = Arc::new(TableDesc { id: rule.id, owner: table.owner, ..TableDesc::default() });
-            let condition = format!("({condition}) IS NOT TRUE");
-            *input = self.apart(of, 1, |binder| binder.only(changed.input, &scope, &condition))?;
+            let condition = parse_expression(&format!("({condition}) IS NOT TRUE"))?;
+            *input = self.apart(context_of(table, rule), 1, |binder| {
+                let scope = binder.rule_scope(table, scope);
+                binder.only(changed.input, &scope, &condition)
+            })?;
         }
         Ok(plan)
     }
 
     /// RETURNING over what a rule's command returns in place of the relation's rows.
-    fn returned(&mut self, table: &TableDesc, items: &[SelectItem], plan: Plan) -> Result<Plan> {
+    fn returned(&mut self, table: &Arc<TableDesc>, items: &[SelectItem], plan: Plan) -> Result<Plan> {
         let shown = table.columns.iter().filter(|column| !column.hidden);
         let columns: Vec<ScopeColumn> = shown
             .zip(plan.schema.iter().enumerate())
@@ -464,7 +481,8 @@ impl Binder<'_> {
             .collect();
         let alias = table.name.clone();
         let row = Some(table.row_type());
-        let relation = Relation { alias, schema: None, columns, table: None, row, position: NOWHERE };
+        let mut relation = Relation { alias, schema: None, columns, table: None, row, position: NOWHERE };
+        self.declare_row(table, &mut relation, None, NOWHERE);
         self.levels.push(Level::new(Scope::of(relation), Clause::Other("RETURNING")));
         let bound = self.items(items, None);
         let level = self.levels.pop().expect("it was pushed");
@@ -494,77 +512,112 @@ impl Binder<'_> {
         Plan { op: Op::With { tables, input: Box::new(input) }, schema }
     }
 
-    /// CREATE RULE: its condition and commands with the schemas of what they name. Who makes them run may look for names
-    /// elsewhere. And what they name.
-    pub(super) fn new_rule(&mut self, create: &CreateRule) -> Result<(CreateRule, Vec<ObjectRef>)> {
+    /// Gives the columns of OLD and NEW the names that the current rule's text uses.
+    fn rule_scope(&self, table: &Arc<TableDesc>, mut scope: Scope) -> Scope {
+        for (alias, position) in RULE_ROWS {
+            for relation in scope.relations.iter_mut().filter(|relation| relation.alias == alias) {
+                self.declare_row(table, relation, Some(alias), position);
+            }
+        }
+        scope
+    }
+
+    /// Binds CREATE RULE.
+    pub(super) fn new_rule(&self, create: &CreateRule) -> Result<NewRule> {
         let table = self.changed_relation(&create.table)?;
-        let values = || Some(columns_at(&table, 0));
-        let (old, new) = match create.event {
-            RuleEvent::Insert => (None, values()),
-            RuleEvent::Update => (values(), values()),
-            RuleEvent::Delete => (values(), None),
+        let written = RuleDesc {
+            id: 0,
+            name: create.name.name.clone(),
+            event: create.event,
+            is_instead: create.is_instead,
+            condition: create.condition.clone(),
+            actions: create.actions.clone(),
+            bindings: None,
+            uses: Vec::new(),
         };
+        let (rule, uses) = self.bind_rule(&table, &written)?;
+        Ok(NewRule { table: create.table.clone(), replace: create.replace, rule, uses })
+    }
+
+    /// Converts a rule as written to its stored form. Also returns the versions of its relations.
+    fn bind_rule(&self, table: &Arc<TableDesc>, written: &RuleDesc) -> Result<(RuleDesc, Vec<(Oid, u64)>)> {
+        let mut clauses: Vec<(RuleClause, Notes)> = Vec::new();
+        for clause in clauses_of(written)? {
+            // Positions belong to one clause, while dependencies accumulate over all of them.
+            let notes = clauses.last().map_or_else(Notes::default, |(_, last)| Notes {
+                used: last.used.clone(),
+                versions: last.versions.clone(),
+                members: last.members.clone(),
+                ..Notes::default()
+            });
+            let notes = self.analyze_clause(table, written, &clause, notes)?;
+            clauses.push((clause, notes));
+        }
+        let all = clauses.last().map(|(_, notes)| notes);
+        let mut rule = with_texts(
+            written,
+            clauses.iter().map(|(clause, notes)| print::stored_rule_clause(clause, notes)),
+        );
+        rule.bindings = Some(Arc::new(all.map(Notes::bindings).unwrap_or_default()));
+        for (stored, (_, notes)) in clauses_of(&rule).map_err(view::unplaced)?.iter().zip(&clauses) {
+            check_round_trip(notes, self.analyze_clause(table, &rule, stored, Notes::default()), "a rule")?;
+        }
+        Ok((rule, all.into_iter().flat_map(|notes| &notes.versions).copied().collect()))
+    }
+
+    /// Returns a rule of the catalog in stored form, binding it first if it has no bindings.
+    fn bound_rule<'r>(&self, table: &Arc<TableDesc>, rule: &'r RuleDesc) -> Result<Cow<'r, RuleDesc>> {
+        if rule.bindings.is_some() {
+            return Ok(Cow::Borrowed(rule));
+        }
+        let (rule, _) = self.in_owner_namespace(table, |binder| binder.bind_rule(table, rule))?;
+        rule.texts().try_for_each(|text| self.check_permanent(table, text))?;
+        Ok(Cow::Owned(rule))
+    }
+
+    /// Returns a copy of `rule` whose texts use current object names, for `pg_get_ruledef`.
+    pub fn shown_rule(&self, table: &Arc<TableDesc>, rule: &RuleDesc, pretty: bool) -> Result<RuleDesc> {
+        let (rule, layout) = (self.bound_rule(table, rule)?, Layout { pretty, wrap: 0 });
+        let mut texts = Vec::new();
+        for clause in clauses_of(&rule)? {
+            let notes = self.analyze_clause(table, &rule, &clause, Notes::default())?;
+            texts.push(print::shown_rule_clause(&clause, &notes, self.catalog, &self.settings.text, layout));
+        }
+        Ok(with_texts(&rule, texts.into_iter()))
+    }
+
+    /// Binds one clause of `rule` and adds the findings to `notes`.
+    fn analyze_clause(
+        &self,
+        table: &Arc<TableDesc>,
+        rule: &RuleDesc,
+        clause: &RuleClause,
+        notes: Notes,
+    ) -> Result<Notes> {
+        let old = (rule.event != RuleEvent::Insert).then(|| columns_at(table, 0));
+        let new = (rule.event != RuleEvent::Delete).then(|| columns_at(table, 0));
         let column =
             |c: &crate::catalog::ColumnDesc| OutputColumn { name: c.name.clone(), ty: c.ty, source: (0, 0) };
         let schema = table.columns.iter().map(column).collect();
         let input = Plan { op: Op::Values { rows: Vec::new() }, schema };
-        let (rows, scope) = Changed { input, old, new }.rows(&table);
-        let (mut new, mut uses) = (create.clone(), BTreeSet::<ObjectRef>::new());
-        if let Some(condition) = &mut new.condition {
-            let bound = self.with_notes(|binder| binder.only(rows.clone(), &scope, condition));
-            let (_, notes) = bound.map_err(view::unplaced)?;
-            uses.extend(noted(&notes));
-            *condition = self.with_schemas(condition, None, &notes)?;
+        let (rows, scope) = Changed { input, old, new }.rows(table);
+        let settings =
+            PlanSettings { variables: None, is_replica: false, ..self.settings.without_policies() };
+        let mut binder = Binder::new(self.catalog, &settings, &[]);
+        binder.notes = Some(RefCell::new(notes));
+        if rule.bindings.is_some() {
+            binder.within.push(context_of(table, rule));
+            binder.is_stored = true;
         }
-        for text in &mut new.actions {
-            let statement = command(text)?;
-            let action = joined(statement.clone())?;
-            self.following.rows.push((rows.clone(), scope.clone()));
-            let bound = self.with_notes(|binder| binder.commanded(&action));
-            self.following.rows.pop();
-            let (_, notes) = bound.map_err(view::unplaced)?;
-            uses.extend(noted(&notes));
-            *text = self.with_schemas(text, target_of(&statement), &notes)?;
-        }
-        let is_relation = |used: &ObjectRef| {
-            let found = self.catalog.relation(used.object).filter(|found| found.kind.is_relation());
-            found.is_some_and(|found| match used.part {
-                Part::Column(attnum) => found.position_of(attnum).is_some_and(|at| !found.columns[at].hidden),
-                _ => true,
-            })
-        };
-        uses.extend(self.needs.own().filter(is_relation));
-        uses.retain(|used| used.object >= FIRST_USER_OID && self.catalog.relation(used.object).is_some());
-        Ok((new, uses.into_iter().collect()))
-    }
-
-    /// A text in which the names of relations and routines have their schemas; `target`: what it changes.
-    fn with_schemas(&self, text: &str, target: Option<&ObjectName>, notes: &Notes) -> Result<String> {
-        let relations =
-            notes.relations.iter().filter_map(|(position, relation)| Some((*position, relation.id?)));
-        let named = relations.chain(notes.routines.iter().map(|(position, id)| (*position, *id)));
-        let mut named: Vec<(usize, Oid)> = named.filter(|(_, id)| *id >= FIRST_USER_OID).collect();
-        if let Some(target) = target {
-            named.push((target.position, self.changed_relation(target)?.id));
-        }
-        named.sort_unstable();
-        named.dedup();
-        let mut text = text.to_owned();
-        for (position, id) in named.into_iter().rev() {
-            let (Some(relation), Some(rest)) = (self.catalog.relation(id), text.get(position..)) else {
-                continue;
-            };
-            let end = match rest.strip_prefix('"') {
-                Some(quoted) => quoted.find('"').map_or(rest.len(), |end| end + 2),
-                None => {
-                    rest.find(|c: char| !c.is_alphanumeric() && c != '_' && c != '$').unwrap_or(rest.len())
-                }
-            };
-            if !rest[end..].trim_start().starts_with('.') {
-                let schema = quote_identifier(&self.catalog.schema_name(relation.schema));
-                text.insert_str(position, &format!("{schema}."));
+        let scope = binder.rule_scope(table, scope);
+        let bound = with_stack(|| match clause {
+            RuleClause::Condition(condition) => binder.only(rows, &scope, condition),
+            RuleClause::Action(action) => {
+                binder.following.rows.push((rows, scope));
+                binder.commanded(&joined((**action).clone())?)
             }
-        }
-        Ok(text)
+        });
+        bound.and_then(|_| binder.check_storable()).map_err(view::unplaced)?;
+        Ok(binder.notes.take().unwrap_or_default().into_inner())
     }
 }

@@ -36,6 +36,20 @@ pub struct ScopeColumn {
     pub is_system: bool,
 }
 
+impl ScopeColumn {
+    /// Hides a column from stored text that predates it, under a name that no identifier can have.
+    pub fn hide_as_added(&mut self) {
+        self.name.insert(0, '\0');
+        (self.hidden, self.is_system) = (true, true);
+    }
+
+    /// Returns true if whole-row values contain the column. They follow the current row type, so
+    /// they include columns that [`ScopeColumn::hide_as_added`] hides.
+    pub fn is_in_row(&self) -> bool {
+        !self.hidden || self.name.starts_with('\0')
+    }
+}
+
 /// A relation in FROM.
 #[derive(Clone, Debug)]
 pub struct Relation {
@@ -245,7 +259,9 @@ impl Binder<'_> {
 
     /// Whether a user's function takes the rows of a relation, as a column that is not there is named.
     fn has_function_of_row(&self, parts: &[Ident]) -> Result<bool> {
-        let Some((name, relation)) = parts.split_last().filter(|_| !self.is_stored) else { return Ok(false) };
+        let Some((name, relation)) = parts.split_last().filter(|_| !self.ignores_search_path()) else {
+            return Ok(false);
+        };
         for depth in (0..self.levels.len()).rev().filter(|depth| self.levels[*depth].visible) {
             let Some(found) = self.relation_at(depth, relation)? else { continue };
             let takes = |routine: &Arc<TableDesc>| {
@@ -270,7 +286,10 @@ impl Binder<'_> {
                 let detail = "It could refer to either a PL/pgSQL variable or a table column.";
                 Err(SqlError::new(SqlState::AMBIGUOUS_COLUMN, message).detail(detail).at(position))
             }
-            (Err(_), Ok(Some(variable))) => Ok(variable),
+            (Err(_), Ok(Some(variable))) => {
+                self.note_parameter(parts, position);
+                Ok(variable)
+            }
             (Err(_), Err(error)) => Err(error),
             (Err(error), Ok(None)) => Err(error),
         }

@@ -466,6 +466,7 @@ impl Binder<'_> {
                     let depth = self.levels.len() - 1;
                     let Some(relation) = self.relation_at(depth, parts)? else {
                         if let Some(fields) = self.variable_fields(parts)? {
+                            self.note_parameter_star(parts, *position);
                             let item =
                                 |(name, value)| Item { value, name, source: (0, 0), position: *position };
                             out.extend(fields.into_iter().map(item));

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::change::column_position;
+use super::change::no_column;
 use super::coerce::NOWHERE;
 use super::from::{Found, rename, scan};
 use super::scope::{Applied, AppliedBy, Clause, Level, Relation, Scope, ScopeColumn};
@@ -140,6 +140,11 @@ impl Target {
         !self.views.is_empty()
     }
 
+    /// Returns the table or view that the statement names.
+    pub fn named(&self) -> &Arc<TableDesc> {
+        self.views.last().map_or(&self.table, |step| &step.view)
+    }
+
     /// The statement's name for it without an alias.
     pub fn name(&self) -> &str {
         self.views.last().map_or(&self.table.name, |step| &step.view.name)
@@ -157,13 +162,14 @@ impl Target {
 
     /// The table's column that the statement means, by position.
     pub fn column(&self, seen: &Relation, name: &Ident, verb: Verb) -> Result<usize> {
-        let Some(step) = self.views.last() else { return column_position(&self.table, name) };
-        let Some(column) = seen.columns.iter().find(|column| column.name == name.name) else {
-            return column_position(&step.view, name);
+        // Look in `seen`, because stored text uses the names that columns had at its creation.
+        let Some(column) = seen.columns.iter().find(|column| column.name == name.name && !column.hidden)
+        else {
+            return Err(no_column(self.named(), name));
         };
         self.updatable(column).map_err(|why| {
             let message =
-                format!("cannot {} column \"{}\" of view \"{}\"", verb.words(), name.name, step.view.name);
+                format!("cannot {} column \"{}\" of view \"{}\"", verb.words(), name.name, self.name());
             SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).detail(why)
         })
     }
@@ -180,9 +186,6 @@ impl Target {
     /// The table's columns by the names that a statement knows; those that it cannot name have none.
     pub fn columns_as_seen(&self, seen: &Relation) -> Vec<ColumnDesc> {
         let mut columns = self.table.columns.clone();
-        if self.views.is_empty() {
-            return columns;
-        }
         columns.iter_mut().for_each(|column| column.name.clear());
         for column in &seen.columns {
             if let Ok(position) = self.updatable(column) {

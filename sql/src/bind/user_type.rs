@@ -221,6 +221,7 @@ impl Binder<'_> {
         at: usize,
         position: usize,
     ) -> Result<Scalar> {
+        self.note_field(value.ty(), &fields[at].name);
         let number = Scalar::constant(Datum::Int4(at as i32), TypeKind::Int4);
         let name = Scalar::constant(Datum::text(fields[at].name.as_str()), TypeKind::Text);
         self.call(&FIELD, vec![value, number, name], fields[at].ty, position)

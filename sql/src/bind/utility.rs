@@ -98,10 +98,7 @@ impl Binder<'_> {
             Statement::DropCast(drop) => Utility::DropCast(drop.clone()),
             Statement::CreateTrigger(create) => Utility::CreateTrigger(Box::new(self.new_trigger(create)?)),
             Statement::DropTrigger(drop) => Utility::DropTrigger(drop.clone()),
-            Statement::CreateRule(create) => {
-                let (create, uses) = self.new_rule(create)?;
-                Utility::CreateRule(Box::new(create), uses)
-            }
+            Statement::CreateRule(create) => Utility::CreateRule(Box::new(self.new_rule(create)?)),
             Statement::DropRule(drop) => Utility::DropRule(drop.clone()),
             Statement::RenameMember(rename) => Utility::RenameMember(rename.clone()),
             Statement::DropAbsent(drop) => Utility::DropAbsent(drop.clone()),

@@ -98,15 +98,45 @@ impl Binder<'_> {
 
     /// In the query of a view, a relation has the columns and names that it had when the view was made.
     pub(super) fn name_as_stored(&self, relation: &mut Relation, id: Oid) {
-        let view = self.within.last().and_then(|view| view.view.as_ref());
-        let Some(stored) = view.and_then(|view| view.relation(id)) else { return };
+        let Some(stored) = self.stored_relations().iter().find(|stored| stored.id == id) else { return };
         relation.alias.clone_from(&stored.name);
         for column in relation.columns.iter_mut().filter(|column| !column.hidden) {
             match stored.name_of(column.source.1) {
                 Some(name) => name.clone_into(&mut column.name),
-                None => column.hidden = true,
+                None => column.hide_as_added(),
             }
         }
+    }
+
+    /// Returns the relations as the current view, policy, rule or routine body knows them.
+    fn stored_relations(&self) -> &[ViewRelation] {
+        let relations = match self.within.last() {
+            Some(object) => object.view.as_ref().map(|view| view.relations.as_slice()),
+            None => self.body_bindings().map(|bindings| bindings.relations.as_slice()),
+        };
+        relations.unwrap_or_default()
+    }
+
+    /// Applies stored names to a relation that is not an item of FROM, and records it at `position`.
+    /// This covers the target of a data-modifying statement, EXCLUDED, OLD and NEW.
+    pub(super) fn declare_row(
+        &self,
+        table: &Arc<TableDesc>,
+        relation: &mut Relation,
+        alias: Option<&str>,
+        position: usize,
+    ) {
+        if self.notes.is_none() && self.stored_relations().is_empty() {
+            return;
+        }
+        relation.alias.clone_from(&table.name);
+        self.use_relation(&Found::Table(table.clone()), relation);
+        self.name_as_stored(relation, table.id);
+        if let Some(alias) = alias {
+            alias.clone_into(&mut relation.alias);
+        }
+        relation.position = position;
+        self.note_relation(relation, Some(table.id));
     }
 
     /// Notes that a relation of the catalog is used.

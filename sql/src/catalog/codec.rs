@@ -2,6 +2,7 @@
 //! number that refuses what this binary does not know. A new field that holds an OID, or a text that names one, has to be known to
 //! [`Renumbering`].
 
+mod bindings;
 mod define;
 mod partition;
 mod policy;
@@ -998,45 +999,55 @@ impl TryFrom<StoredExpression> for RowExpression {
     }
 }
 
-impl From<&ViewDesc> for StoredView {
-    fn from(view: &ViewDesc) -> StoredView {
+impl From<&ViewRelation> for StoredViewRelation {
+    fn from(relation: &ViewRelation) -> StoredViewRelation {
         let column = |column: &ViewColumn| StoredViewColumn {
             attnum: column.attnum.into(),
             name: column.name.clone(),
             is_used: column.is_used,
         };
-        let relation = |relation: &ViewRelation| StoredViewRelation {
+        StoredViewRelation {
             id: relation.id,
             name: relation.name.clone(),
             columns: relation.columns.iter().map(column).collect(),
             by_key: relation.by_key,
-        };
+        }
+    }
+}
+
+impl From<&ViewDesc> for StoredView {
+    fn from(view: &ViewDesc) -> StoredView {
         StoredView {
             query: view.query.clone(),
-            relations: view.relations.iter().map(relation).collect(),
+            relations: view.relations.iter().map(Into::into).collect(),
             options: view.options.iter().flat_map(|(name, value)| [name.clone(), value.clone()]).collect(),
             is_empty: view.is_empty,
         }
     }
 }
 
-impl From<StoredView> for ViewDesc {
-    fn from(stored: StoredView) -> ViewDesc {
+impl From<StoredViewRelation> for ViewRelation {
+    fn from(relation: StoredViewRelation) -> ViewRelation {
         let column = |column: StoredViewColumn| ViewColumn {
             attnum: column.attnum as i16,
             name: column.name,
             is_used: column.is_used,
         };
-        let relation = |relation: StoredViewRelation| ViewRelation {
+        ViewRelation {
             id: relation.id,
             name: relation.name,
             columns: relation.columns.into_iter().map(column).collect(),
             by_key: relation.by_key,
-        };
+        }
+    }
+}
+
+impl From<StoredView> for ViewDesc {
+    fn from(stored: StoredView) -> ViewDesc {
         let options = stored.options.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
         ViewDesc {
             query: stored.query,
-            relations: stored.relations.into_iter().map(relation).collect(),
+            relations: stored.relations.into_iter().map(Into::into).collect(),
             options: options.collect(),
             is_empty: stored.is_empty,
         }

@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::cast::Conversion;
-use super::{Catalog, ColumnDesc, FunctionRef, Oid, RelationKind, TableDesc, TypeForm, ViewDesc};
+use super::{
+    Catalog, ColumnDesc, FunctionRef, Oid, RelationKind, TableDesc, TypeForm, ViewDesc, ViewRelation,
+};
 use crate::parse::lex::{self, Kind, Token};
 use crate::types::{Domain, TypeKind};
 
@@ -124,6 +126,9 @@ impl TableDesc {
             let used = rule.uses.iter().filter(|used| **used != self.own(Part::Whole));
             all.extend(used.map(|used| Dependency::normal(by, *used)));
         }
+        let named = self.bound_texts().flat_map(|(by, text)| named_in(text, by));
+        all.extend(named.filter(|needed| needed.on != self.own(Part::Whole)));
+        all.extend(self.bindings().flat_map(|(by, bindings)| used_columns(&bindings.relations, by)));
         all
     }
 
@@ -131,7 +136,8 @@ impl TableDesc {
     pub fn needed(&self) -> BTreeSet<Oid> {
         let needed = self.dependencies().into_iter().map(|needed| needed.on.object);
         let viewed = self.view.iter().flat_map(|view| &view.relations).map(|relation| relation.id);
-        needed.chain(viewed).filter(|id| *id != self.id && *id != self.schema).collect()
+        let members = self.bindings().flat_map(|(_, bindings)| &bindings.members).map(|member| member.object);
+        needed.chain(viewed).chain(members).filter(|id| *id != self.id && *id != self.schema).collect()
     }
 
     /// The users' types that it is declared with: those of columns, fields, arguments and results, and what a domain is over.
@@ -324,12 +330,21 @@ impl Catalog {
         let needed = table.dependencies().into_iter();
         let mut all: Vec<_> = needed.map(|dependency| (table.own(dependency.by), dependency)).collect();
         // So is the primary key by which a view groups.
-        let by_key = table.view.iter().flat_map(|view| &view.relations).filter(|used| used.by_key);
-        all.extend(by_key.filter_map(|used| {
-            let key = self.get(used.id)?.indexes.first()?.id;
-            let on = ObjectRef { object: used.id, part: Part::Constraint(key) };
-            Some((table.own(Part::Whole), Dependency::normal(Part::Whole, on)))
-        }));
+        let of_view = table.view.iter().map(|view| (Part::Whole, &view.relations));
+        for (by, relations) in of_view.chain(table.bindings().map(|(by, bindings)| (by, &bindings.relations)))
+        {
+            all.extend(relations.iter().filter(|used| used.by_key).filter_map(|used| {
+                let key = self.get(used.id)?.indexes.first()?.id;
+                let on = ObjectRef { object: used.id, part: Part::Constraint(key) };
+                Some((table.own(by), Dependency::normal(by, on)))
+            }));
+        }
+        for (by, bindings) in table.bindings() {
+            all.extend(bindings.members.iter().filter_map(|member| {
+                let on = ObjectRef { object: member.object, part: member.find(self.get(member.object)?)? };
+                Some((table.own(by), Dependency::normal(by, on)))
+            }));
+        }
         // The index by which a foreign key finds what it refers to is known to the other table only.
         for key in table.foreign_keys.iter().filter(|key| key.parent.is_none()) {
             let parent = self.get(key.table);
@@ -391,11 +406,15 @@ fn type_ref(kind: TypeKind) -> Option<ObjectRef> {
 
 /// What a stored query names, with the columns that it uses.
 fn needs_of_query(query: &ViewDesc, by: Part) -> impl Iterator<Item = Dependency> {
-    let columns = query.relations.iter().flat_map(|relation| {
+    named_in(&query.query, by).chain(used_columns(&query.relations, by))
+}
+
+fn used_columns(relations: &[ViewRelation], by: Part) -> impl Iterator<Item = Dependency> {
+    let columns = relations.iter().flat_map(|relation| {
         let used = relation.columns.iter().filter(|column| column.is_used);
         used.map(|column| ObjectRef { object: relation.id, part: Part::Column(column.attnum) })
     });
-    named_in(&query.query, by).chain(columns.map(move |column| Dependency::normal(by, column)))
+    columns.map(move |column| Dependency::normal(by, column))
 }
 
 fn named_in(text: &str, by: Part) -> impl Iterator<Item = Dependency> {

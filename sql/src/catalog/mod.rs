@@ -2,6 +2,7 @@
 
 pub mod absent;
 pub mod aggregate;
+mod bindings;
 pub mod cache;
 pub mod cast;
 pub mod codec;
@@ -45,6 +46,7 @@ use privilege::{FutureRights, Granted};
 
 pub use crate::ast::{OnCommit, ReferentialAction};
 pub use aggregate::AggregateDesc;
+pub use bindings::{Bindings, NamedMember};
 pub use cache::{Catalog, Families};
 pub use cast::CastDesc;
 pub use constraint::{CheckDesc, ForeignKeyDesc};

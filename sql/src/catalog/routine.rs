@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::aggregate::AggregateDesc;
-use super::{Oid, TableDesc};
+use super::{Bindings, Oid, TableDesc};
 use crate::func::Volatility;
 use crate::types::{Type, TypeKind};
 
@@ -39,8 +39,10 @@ pub struct RoutineDesc {
     pub settings: Vec<(String, String)>,
     /// What stands behind AS; of `sql_body`, nothing.
     pub source: String,
-    /// BEGIN ATOMIC … END or RETURN, as it was written.
+    /// The `BEGIN ATOMIC … END` or `RETURN` body in stored form (see [`Bindings`]).
     pub sql_body: Option<String>,
+    /// Bindings of `sql_body`. Earlier versions stored none, and kept the body as it was written.
+    pub bindings: Option<Arc<Bindings>>,
     /// Where it is an aggregate, which has no body.
     pub aggregate: Option<AggregateDesc>,
 }

@@ -202,10 +202,12 @@ impl Ddl<'_> {
                 continue;
             }
             let is_view = names.catalog.get(user.object).is_some_and(|user| user.view.is_some());
+            let is_routine = names.catalog.get(user.object).is_some_and(|user| user.routine.is_some());
             let (used, what) = match user.part {
                 Part::Trigger(_) => ("in a trigger definition", names.describe(&user)),
                 Part::Policy(_) => ("in a policy definition", names.describe(&user)),
                 Part::Rule(_) => ("by a view or rule", names.describe(&user)),
+                Part::Whole if is_routine => ("by a function or procedure", names.describe(&user)),
                 Part::Whole if is_view => {
                     ("by a view or rule", format!("rule _RETURN on {}", names.describe(&user)))
                 }

@@ -318,6 +318,7 @@ impl Ddl<'_> {
             table.key_names = self.key_names(&table);
         }
         self.check_names_in_rules(&table)?;
+        self.check_named_members(&table)?;
         self.may_declare(&table)?;
         self.hold_needed(&table).await?;
         let last = self.catalog().get(table.id).map_or(0, |last| last.version);

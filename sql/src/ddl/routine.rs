@@ -8,7 +8,7 @@ use crate::ast::{
     RoutineName, RoutineOptions, SettingValue,
 };
 use crate::bind::{INVALID_DEFINITION, warnings_of_aggregate};
-use crate::catalog::dependency::{ObjectRef, Part};
+use crate::catalog::dependency::{ObjectRef, Part, referenced};
 use crate::catalog::privilege::Rights;
 use crate::catalog::routine::with_signature;
 use crate::catalog::{Oid, RelationKind, RoutineDesc, TableDesc, oids};
@@ -26,6 +26,7 @@ impl Ddl<'_> {
     pub async fn create_routine(&mut self, new: &NewRoutine) -> Result<()> {
         let mut routine = new.routine.clone();
         self.give_options(&mut routine, &new.options)?;
+        self.hold_as_bound(&new.uses).await?;
         self.put_routine(&new.name, new.replace, routine).await
     }
 
@@ -66,7 +67,9 @@ impl Ddl<'_> {
                 let (kind, name) = (RelationKind::Routine, name.clone());
                 let desc = TableDesc { id, schema, name, kind, next_attnum: 1, ..TableDesc::default() };
                 let is_temporary = |of: Oid| catalog.get(of).is_some_and(|found| found.is_temporary());
-                let takes_temporary = routine.inputs().any(|arg| is_temporary(arg.ty.oid()));
+                let in_body = routine.sql_body.as_deref().map(referenced).unwrap_or_default();
+                let takes_temporary = routine.inputs().any(|arg| is_temporary(arg.ty.oid()))
+                    || in_body.iter().any(|used| is_temporary(used.object));
                 self.put(TableDesc { routine: Some(routine), takes_temporary, ..desc }).await?;
                 return Ok(());
             };

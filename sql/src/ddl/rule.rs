@@ -2,17 +2,19 @@
 
 use super::Ddl;
 use super::trigger::has_triggers;
-use crate::ast::{CreateRule, DropRule, RenameMember};
+use crate::ast::{DropRule, RenameMember};
 use crate::catalog::dependency::{ObjectRef, Part};
-use crate::catalog::{RelationKind, RuleDesc, TableDesc};
+use crate::catalog::{NamedMember, RelationKind, RuleDesc, TableDesc};
+use crate::plan::NewRule;
 use crate::{Result, SqlError, SqlState};
 
 impl Ddl<'_> {
     /// CREATE RULE.
-    pub async fn create_rule(&mut self, create: &CreateRule, uses: &[ObjectRef]) -> Result<()> {
+    pub async fn create_rule(&mut self, create: &NewRule) -> Result<()> {
         let table = self.lock_relation(&create.table, has_triggers).await?;
         self.must_own(&table)?;
-        let name = &create.name.name;
+        self.hold_as_bound(&create.uses).await?;
+        let name = &create.rule.name;
         let old = table.rules.iter().position(|rule| rule.name == *name);
         if old.is_some() && !create.replace {
             return Err(duplicate(name, &table));
@@ -21,15 +23,7 @@ impl Ddl<'_> {
             Some(old) => table.rules[old].id,
             None => self.node.new_oid().await?,
         };
-        let rule = RuleDesc {
-            id,
-            name: name.clone(),
-            event: create.event,
-            is_instead: create.is_instead,
-            condition: create.condition.clone(),
-            actions: create.actions.clone(),
-            uses: uses.to_vec(),
-        };
+        let rule = RuleDesc { id, ..create.rule.clone() };
         let mut changed = (*table).clone();
         match old {
             Some(old) => changed.rules[old] = rule,
@@ -53,8 +47,53 @@ impl Ddl<'_> {
         self.skip_member(&format!("rule \"{name}\""), &table, drop.if_exists, no_rule(name, &table))
     }
 
-    /// Fails where an object or one of its columns is about to lose a name by which a rule knows it. The rule is text, and would
-    /// fail, or mean whatever somebody else gives that name.
+    /// Fails if `new` renames a field or constraint that a rule or routine body refers to by name,
+    /// or drops or retypes such a field of a composite type. Dependencies cover the other drops.
+    pub(super) fn check_named_members(&self, new: &TableDesc) -> Result<()> {
+        let catalog = self.catalog();
+        let Some(old) = catalog.get(new.id) else { return Ok(()) };
+        let mut lost = Vec::new();
+        for (place, field) in (1i16..).zip(old.fields().unwrap_or_default()) {
+            if !new.fields().unwrap_or_default().contains(field) {
+                lost.push(Part::Column(place));
+            }
+        }
+        let columns = old
+            .columns
+            .iter()
+            .zip(&new.columns)
+            .filter(|(old, new)| old.attnum == new.attnum && old.name != new.name);
+        lost.extend(columns.map(|(old, _)| Part::Column(old.attnum)));
+        let indexes = old
+            .indexes
+            .iter()
+            .zip(&new.indexes)
+            .filter(|(old, new)| old.id == new.id && old.name != new.name);
+        lost.extend(indexes.map(|(old, _)| Part::Constraint(old.id)));
+        if lost.is_empty() {
+            return Ok(());
+        }
+        let is_lost = |member: &&NamedMember| {
+            member.object == old.id && member.find(old).is_some_and(|part| lost.contains(&part))
+        };
+        for user in catalog.possible_users(old).into_iter().filter_map(|id| catalog.get(id)) {
+            for (part, bindings) in user.bindings() {
+                let Some(member) = bindings.members.iter().find(is_lost) else { continue };
+                let user = self.names().describe(&ObjectRef { object: user.id, part });
+                let kind = if member.is_constraint { "constraint" } else { "column" };
+                let message = format!(
+                    "cannot alter {kind} \"{}\" of \"{}\" because {user} refers to it by name",
+                    member.name, old.name
+                );
+                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+                    .hint(format!("Drop {user} first, and create it again afterwards.")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if `new` renames an object or column that a rule without bindings refers to. The rule
+    /// would fail, or use whichever object takes that name next.
     pub(super) fn check_names_in_rules(&self, new: &TableDesc) -> Result<()> {
         let catalog = self.catalog();
         let Some(old) = catalog.get(new.id) else { return Ok(()) };

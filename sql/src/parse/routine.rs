@@ -76,17 +76,20 @@ impl Parser<'_> {
             } else if self.is_word("return") {
                 self.advance()?;
                 self.expr()?;
-                RoutineBody::Sql(self.sql[position..self.previous_end].to_owned())
+                RoutineBody::Sql(self.sql[position..self.previous_end].to_owned(), position)
             } else if self.is_word("begin") && self.peek_is_word(1, "atomic")? {
                 self.advance()?;
                 self.advance()?;
                 while !self.eat_word("end")? {
-                    if !self.eat(";")? {
+                    if self.eat_word("return")? {
+                        self.expr()?;
+                        self.expect(";")?;
+                    } else if !self.eat(";")? {
                         self.statement()?;
                         self.expect(";")?;
                     }
                 }
-                RoutineBody::Sql(self.sql[position..self.previous_end].to_owned())
+                RoutineBody::Sql(self.sql[position..self.previous_end].to_owned(), position)
             } else if self.routine_option(&mut options)? {
                 continue;
             } else {

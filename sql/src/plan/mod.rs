@@ -25,8 +25,8 @@ use family::Family;
 use needs::Needs;
 pub use rules::{Moment, PolicyCheck, Reference, Referrer, Rules, TableRules};
 pub use utility::{
-    BoundCopy, CopyTarget, ExplainOptions, NewCheck, NewColumn, NewRoutine, NewTable, NewTrigger, NewView,
-    Utility,
+    BoundCopy, CopyTarget, ExplainOptions, NewCheck, NewColumn, NewRoutine, NewRule, NewTable, NewTrigger,
+    NewView, Utility,
 };
 pub use variables::Variables;
 
@@ -97,11 +97,7 @@ pub enum RowSecurity {
 
 impl PlanSettings {
     /// For a statement of a routine, which has these variables around it.
-    pub fn inside(mut self, variables: Option<Arc<Variables>>) -> PlanSettings {
-        let author = variables.as_ref().and_then(|variables| variables.author);
-        if self.text.author != author {
-            Arc::make_mut(&mut self.text).author = author;
-        }
+    pub fn inside(self, variables: Option<Arc<Variables>>) -> PlanSettings {
         PlanSettings { variables, ..self }
     }
 

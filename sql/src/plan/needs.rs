@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::catalog::dependency::{ObjectRef, Part};
+use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
 use crate::catalog::{Catalog, Oid, RelationKind};
 use crate::expr::Scalar;
@@ -60,14 +60,6 @@ impl Needs {
     /// Whether users' routines are needed, also those whose bodies have become part of the plan.
     pub fn has_routines(&self) -> bool {
         self.0.values().any(|need| !need.rights.within(Rights::EXECUTE).is_none())
-    }
-
-    /// The objects and columns for which who runs the statement needs rights.
-    pub fn own(&self) -> impl Iterator<Item = ObjectRef> + '_ {
-        self.0.iter().filter(|((by, _), _)| *by == 0).flat_map(|((_, object), need)| {
-            let columns = need.columns.keys().map(|attnum| Part::Column(*attnum));
-            [Part::Whole].into_iter().chain(columns).map(move |part| ObjectRef { object: *object, part })
-        })
     }
 
     /// Fails where a role lacks a right; `current` runs the statement.

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use super::{OutputColumn, Planned, QueryPlan, Rules};
 use crate::ast::{self, ExclusionConstraint, ForeignKey, Ident, KeyConstraint, ObjectName, OnCommit};
-use crate::catalog::dependency::ObjectRef;
 use crate::catalog::{
     CheckDesc, ColumnDesc, Identity, Inherited, Oid, PartitionBound, PartitionKey, RoutineDesc,
-    RowExpression, TableDesc, ViewDesc,
+    RowExpression, RuleDesc, TableDesc, ViewDesc,
 };
 use crate::expr::{Called, Scalar};
 use crate::notify::Message;
@@ -62,7 +61,7 @@ pub enum Utility {
     CreateTrigger(Box<NewTrigger>),
     DropTrigger(ast::DropTrigger),
     /// With what it names.
-    CreateRule(Box<ast::CreateRule>, Vec<ObjectRef>),
+    CreateRule(Box<NewRule>),
     DropRule(ast::DropRule),
     RenameMember(ast::RenameMember),
     DropAbsent(ast::DropAbsent),
@@ -173,6 +172,21 @@ pub struct NewRoutine {
     pub routine: RoutineDesc,
     /// The options.
     pub options: ast::RoutineOptions,
+    /// OIDs and versions of the relations that its SQL-standard body was bound against.
+    pub uses: Vec<(Oid, u64)>,
+}
+
+/// A bound CREATE RULE.
+#[derive(Clone, Debug)]
+pub struct NewRule {
+    /// The table or view, as written.
+    pub table: ObjectName,
+    /// OR REPLACE.
+    pub replace: bool,
+    /// The rule in stored form. Its OID is not assigned yet.
+    pub rule: RuleDesc,
+    /// OIDs and versions of the relations that it was bound against.
+    pub uses: Vec<(Oid, u64)>,
 }
 
 /// Options of EXPLAIN.

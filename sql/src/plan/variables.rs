@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::OutputColumn;
 use super::logical::{Op, Plan};
-use crate::catalog::Oid;
+use crate::catalog::Bindings;
 use crate::types::{Field, Type};
 
 /// The variables and parameters around a statement. Its plan has them as parameters, numbered like their slots.
@@ -20,8 +20,8 @@ pub struct Variables {
     pub columns_first: bool,
     /// Slot of an array whose first element has the subscript 0.
     pub from_zero: Option<usize>,
-    /// See [`crate::types::TextContext::author`].
-    pub author: Option<Oid>,
+    /// Bindings of a SQL-standard body, whose statements are in stored form.
+    pub bindings: Option<Arc<Bindings>>,
 }
 
 /// A variable.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use crate::ast::{Expr, ExprKind, Statement};
 use crate::bind::Binder;
 use crate::catalog::routine::{ArgDesc, Language};
-use crate::catalog::{Oid, RoutineDesc, TableDesc};
+use crate::catalog::{Bindings, Oid, RoutineDesc, TableDesc};
 use crate::expr::Called;
 use crate::plan::variables::{Variable, Variables};
 use crate::types::{Datum, Field, TextContext, Type, TypeKind};
@@ -58,8 +58,8 @@ pub struct Code {
     pub columns_first: bool,
     /// Slot of FOUND.
     pub found: usize,
-    /// See [`crate::types::TextContext::author`].
-    pub author: Option<Oid>,
+    /// Bindings of a SQL-standard body, whose statements are in stored form.
+    pub bindings: Option<Arc<Bindings>>,
 }
 
 /// A variable.
@@ -477,8 +477,8 @@ impl Code {
             }
         }
         let types = (0..self.slots.len()).map(|slot| Some(shape(slot).0)).collect();
-        let (columns_first, author) = (self.columns_first, self.author);
-        Variables { all, types, tables: Vec::new(), columns_first, from_zero: None, author }
+        let (columns_first, bindings) = (self.columns_first, self.bindings.clone());
+        Variables { all, types, tables: Vec::new(), columns_first, from_zero: None, bindings }
     }
 
     /// Values of the slots at the beginning.
@@ -577,14 +577,20 @@ pub fn compile_called(binder: &Binder<'_>, called: &Called, others: Vec<Slot>) -
         is_procedure: routine.is_procedure,
         is_trigger: routine.is_trigger(),
     };
-    let source = routine.sql_body.as_ref().unwrap_or(&routine.source);
-    match routine.language {
-        Language::Sql => {
-            let author = routine.sql_body.is_some().then_some(called.desc.owner);
-            Ok(Code { author, ..sql::compile(source, &around)? })
-        }
-        Language::PlPgSql => compile(source, &around),
+    if let Some(body) = binder.sql_body(called)? {
+        let code = sql::compile(&sql::statement_list(&body.text), &around)?;
+        return Ok(Code { bindings: Some(body.bindings), ..code });
     }
+    match routine.language {
+        Language::Sql => sql::compile(&routine.source, &around),
+        Language::PlPgSql => compile(&routine.source, &around),
+    }
+}
+
+/// Returns the arguments of a SQL routine as the variables that its statements see.
+pub fn argument_variables(binder: &Binder<'_>, called: &Called) -> Variables {
+    let code = sql::with_arguments(&called.desc.name, arguments(binder, called));
+    code.variables(0, |slot| (code.slots[slot].ty, code.slots[slot].fields.clone()))
 }
 
 /// Compiles the body of a DO.

@@ -1,23 +1,23 @@
 //! Functions in SQL: statements one after the other, of which the last gives the result.
 
-use super::{Code, Scope, Step, Surroundings};
+use super::{Code, Scope, Slot, Step, Surroundings};
 use crate::ast::{Distinct, Expr, QueryBody, SelectItem, Statement};
 use crate::types::TypeKind;
 use crate::{Result, SqlError, SqlState, parse};
 
-/// Compiles a body, which is a list of statements, `RETURN expression` or `BEGIN ATOMIC … END`.
-pub fn compile(source: &str, around: &Surroundings<'_, '_>) -> Result<Code> {
-    let mut code = Code { is_sql: true, columns_first: true, slots: around.args.clone(), ..Code::default() };
+/// Returns the empty code of the routine `name`, with its arguments in scope 0.
+pub(super) fn with_arguments(name: &str, slots: Vec<Slot>) -> Code {
+    let mut code = Code { is_sql: true, columns_first: true, slots, ..Code::default() };
     let names = code.slots.iter().enumerate().map(|(slot, arg)| (arg.name.clone(), slot));
     let names = names.filter(|(name, _)| !name.is_empty()).collect();
-    code.scopes.push(Scope { parent: None, label: Some(around.name.into()), names });
-    let returned = source.trim_start().get(..6).filter(|word| word.eq_ignore_ascii_case("return"));
-    let (prefix, body) = match returned {
-        Some(_) => ("SELECT ", &source.trim_start()[6..]),
-        None => ("", atomic(source).unwrap_or(source)),
-    };
-    let text = format!("{prefix}{body}");
-    let statements = parse::parse(&text)?;
+    code.scopes.push(Scope { parent: None, label: Some(name.into()), names });
+    code
+}
+
+/// Compiles a list of statements.
+pub fn compile(text: &str, around: &Surroundings<'_, '_>) -> Result<Code> {
+    let mut code = with_arguments(around.name, around.args.clone());
+    let statements = parse::parse(text)?;
     let wants = around.result.is_some_and(|(ty, _)| ty.kind != TypeKind::Void);
     let last = statements.len().wrapping_sub(1);
     for (n, parsed) in statements.iter().enumerate() {
@@ -49,13 +49,31 @@ pub fn compile(source: &str, around: &Surroundings<'_, '_>) -> Result<Code> {
     Ok(code)
 }
 
-/// The statements of `BEGIN ATOMIC … END`.
-fn atomic(source: &str) -> Option<&str> {
-    let rest = source.trim();
-    let rest =
-        rest.get(..5).filter(|word| word.eq_ignore_ascii_case("begin")).map(|_| rest[5..].trim_start())?;
-    let rest = rest.get(..6).filter(|word| word.eq_ignore_ascii_case("atomic")).map(|_| &rest[6..])?;
-    rest.get(..rest.len().checked_sub(3)?)
+/// Returns true for a `RETURN` body and false for a `BEGIN ATOMIC` body.
+pub fn is_return(body: &str) -> bool {
+    body.get(..6).is_some_and(|word| word.eq_ignore_ascii_case("return"))
+}
+
+/// Rewrites a `RETURN` or `BEGIN ATOMIC` body as a list of statements, preserving byte offsets.
+pub fn statement_list(body: &str) -> String {
+    let tokens = parse::lex::tokens(body).unwrap_or_default();
+    let mut words: Vec<_> =
+        tokens.iter().map(|token| token.start..token.end).filter(|word| !word.is_empty()).collect();
+    let mut text = body.to_owned();
+    if !is_return(body) && words.len() >= 3 {
+        let end = words.pop();
+        for word in words.drain(..2).chain(end) {
+            text.replace_range(word.clone(), &" ".repeat(word.len()));
+        }
+    }
+    let mut starts_statement = true;
+    for word in words {
+        if starts_statement && body[word.clone()].eq_ignore_ascii_case("return") {
+            text.replace_range(word.clone(), "SELECT");
+        }
+        starts_statement = &body[word] == ";";
+    }
+    text
 }
 
 fn returns_rows(statement: &Statement) -> bool {

@@ -35,6 +35,7 @@ use crate::types::{Datum, Domain, Field, Labels, TextContext, TypeKind, domain};
 /// A [`View`] as a source for system views; apart because both traits have a `search_path`.
 pub struct Source(Arc<Inner>);
 
+#[derive(Clone)]
 struct Inner {
     node: Arc<SqlNode>,
     catalog: Arc<Catalog>,
@@ -47,7 +48,7 @@ struct Inner {
     acting: Acting,
     environment: Arc<str>,
     /// The greatest [`Basis`] of what was asked so far.
-    basis: AtomicU8,
+    basis: Arc<AtomicU8>,
 }
 
 /// What an answer follows from, each with those before it: so long is right what was made of it.
@@ -73,7 +74,7 @@ impl Source {
             effects: view.effects.clone(),
             acting: view.acting.clone(),
             environment: view.environment.clone(),
-            basis: AtomicU8::new(Basis::Catalog as u8),
+            basis: Arc::new(AtomicU8::new(Basis::Catalog as u8)),
         }))
     }
 
@@ -354,10 +355,16 @@ impl Source {
 }
 
 impl ObjectNames for Source {
-    fn check_schema(&self, oid: u32, role: Option<u32>) -> Result<()> {
+    fn for_role(&self, role: u32, search_path: Arc<[String]>) -> Option<Arc<dyn ObjectNames>> {
+        let current = self.0.catalog.roles.get(role)?.clone();
+        let acting = Acting { current, session: self.0.acting.session.clone() };
+        Some(Arc::new(Source(Arc::new(Inner { search_path, acting, ..(*self.0).clone() }))))
+    }
+
+    fn check_schema(&self, oid: u32) -> Result<()> {
         let mut needs = Needs::default();
         needs.add(0, oid, Rights::USAGE);
-        needs.check(&self.of_rights(), role.unwrap_or(self.0.acting.current.id))
+        needs.check(&self.of_rights(), self.0.acting.current.id)
     }
 
     fn may_see(&self, table: u32, attnum: i16) -> bool {

@@ -718,7 +718,7 @@ impl Session {
             Utility::DropCast(drop) => ddl.drop_cast(drop).await,
             Utility::CreateTrigger(new) => ddl.create_trigger(new).await,
             Utility::DropTrigger(drop) => ddl.drop_trigger(drop).await,
-            Utility::CreateRule(create, uses) => ddl.create_rule(create, uses).await,
+            Utility::CreateRule(new) => ddl.create_rule(new).await,
             Utility::DropRule(drop) => ddl.drop_rule(drop).await,
             Utility::RenameMember(rename) => ddl.rename_member(rename).await,
             Utility::DropAbsent(drop) => ddl.drop_absent(drop),

@@ -83,10 +83,15 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         None
     }
-    /// Fails where a role, or else the current one, may not look for names in a schema.
-    fn check_schema(&self, oid: u32, role: Option<u32>) -> Result<()> {
-        let _ = (oid, role);
+    /// Fails if the current role lacks USAGE on a schema.
+    fn check_schema(&self, oid: u32) -> Result<()> {
+        let _ = oid;
         Ok(())
+    }
+    /// Returns the same catalog as `role` sees it through `search_path`; `None` if there is no such role.
+    fn for_role(&self, role: u32, search_path: Arc<[String]>) -> Option<Arc<dyn ObjectNames>> {
+        let _ = (role, search_path);
+        None
     }
     /// Whether the role may read a column in all rows of a table.
     fn may_see(&self, table: u32, attnum: i16) -> bool {
@@ -153,9 +158,6 @@ pub struct TextContext {
     pub names: Option<Arc<dyn ObjectNames>>,
     /// Labels of enum types go by their places ([`crate::plan::readable`]).
     pub is_stored: bool,
-    /// In a body that is SQL itself, and no string: the routine's owner. PostgreSQL looks for its names when it is defined, so
-    /// who calls it needs no right on their schemas. Here they are looked for anew, as far as the owner could.
-    pub author: Option<u32>,
 }
 
 impl Default for TextContext {
@@ -170,7 +172,6 @@ impl Default for TextContext {
             transaction_time: 0,
             names: None,
             is_stored: false,
-            author: None,
         }
     }
 }
@@ -201,14 +202,7 @@ impl TextContext {
 
     /// The same of a schema that has been found.
     pub fn check_schema_by_oid(&self, schema: u32) -> Result<()> {
-        let names = self.names.as_ref().filter(|_| !self.is_open_to_author(schema));
-        names.map_or(Ok(()), |names| names.check_schema(schema, None))
-    }
-
-    /// Whether the text has an author who may look for names in a schema.
-    pub fn is_open_to_author(&self, schema: u32) -> bool {
-        let names = self.names.as_ref().filter(|_| self.author.is_some());
-        names.is_some_and(|names| names.check_schema(schema, self.author).is_ok())
+        self.names.as_ref().map_or(Ok(()), |names| names.check_schema(schema))
     }
 
     /// Whether errors may tell what a column of a table holds.

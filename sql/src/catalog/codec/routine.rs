@@ -1,7 +1,10 @@
 //! Routines and triggers as stored bytes.
 
+use std::sync::Arc;
+
 use prost::Message;
 
+use super::bindings::StoredBindings;
 use super::define::StoredAggregate;
 use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
 use crate::catalog::event_trigger::{CommandEvent, EventTriggerDesc};
@@ -51,6 +54,8 @@ pub(super) struct StoredRoutine {
     sql_body: Option<String>,
     #[prost(message, optional, tag = "17")]
     aggregate: Option<StoredAggregate>,
+    #[prost(message, optional, tag = "18")]
+    bindings: Option<StoredBindings>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -137,6 +142,7 @@ impl From<&RoutineDesc> for StoredRoutine {
                 .collect(),
             source: routine.source.clone(),
             sql_body: routine.sql_body.clone(),
+            bindings: routine.bindings.as_deref().map(StoredBindings::from),
             aggregate: routine.aggregate.as_ref().map(StoredAggregate::from),
         }
     }
@@ -180,6 +186,7 @@ impl TryFrom<StoredRoutine> for RoutineDesc {
                 .collect(),
             source: stored.source,
             sql_body: stored.sql_body,
+            bindings: stored.bindings.map(|bindings| Arc::new(bindings.into())),
             aggregate: stored.aggregate.map(TryInto::try_into).transpose()?,
         })
     }
@@ -296,6 +303,10 @@ impl StoredRoutine {
     pub(super) fn renumber(&mut self, new: &Renumbering) {
         self.args.iter_mut().chain(&mut self.result).for_each(|value| new.column(value));
         self.aggregate.iter_mut().for_each(|aggregate| aggregate.renumber(new));
+        if let Some(bindings) = &mut self.bindings {
+            bindings.renumber(new);
+            self.sql_body.iter_mut().for_each(|text| new.text(text));
+        }
     }
 }
 

@@ -1,7 +1,10 @@
 //! Rules as stored bytes.
 
+use std::sync::Arc;
+
 use prost::Message;
 
+use super::bindings::StoredBindings;
 use super::{Renumbering, corrupt};
 use crate::SqlError;
 use crate::catalog::dependency::{ObjectRef, Part};
@@ -24,6 +27,8 @@ pub(super) struct StoredRule {
     actions: Vec<String>,
     #[prost(message, repeated, tag = "7")]
     uses: Vec<StoredUse>,
+    #[prost(message, optional, tag = "8")]
+    bindings: Option<StoredBindings>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -49,6 +54,7 @@ impl From<&RuleDesc> for StoredRule {
             condition: rule.condition.clone(),
             actions: rule.actions.clone(),
             uses: rule.uses.iter().map(stored).collect(),
+            bindings: rule.bindings.as_deref().map(StoredBindings::from),
         }
     }
 }
@@ -58,14 +64,15 @@ impl TryFrom<StoredRule> for RuleDesc {
 
     fn try_from(stored: StoredRule) -> Result<RuleDesc, SqlError> {
         let event = u8::try_from(stored.event).ok().and_then(RuleEvent::of_letter);
-        let StoredRule { id, name, is_instead, condition, actions, uses, .. } = stored;
+        let StoredRule { id, name, is_instead, condition, actions, uses, bindings, .. } = stored;
+        let bindings = bindings.map(|bindings| Arc::new(bindings.into()));
         let used = |StoredUse { object, column }: StoredUse| ObjectRef {
             object,
             part: if column == 0 { Part::Whole } else { Part::Column(column as i16) },
         };
         let uses = uses.into_iter().map(used).collect();
         let event = event.ok_or_else(|| corrupt("a rule for an unknown event"))?;
-        Ok(RuleDesc { id, name, event, is_instead, condition, actions, uses })
+        Ok(RuleDesc { id, name, event, is_instead, condition, actions, bindings, uses })
     }
 }
 
@@ -73,5 +80,9 @@ impl StoredRule {
     pub(super) fn renumber(&mut self, new: &Renumbering) {
         new.oid(&mut self.id);
         new.oids(self.uses.iter_mut().map(|used| &mut used.object));
+        if let Some(bindings) = &mut self.bindings {
+            bindings.renumber(new);
+            self.condition.iter_mut().chain(&mut self.actions).for_each(|text| new.text(text));
+        }
     }
 }

@@ -24,7 +24,7 @@ fn qualified(source: &dyn CatalogSource, schema: Oid, name: &str) -> String {
 }
 
 /// What binding makes of something that the catalog holds; `None`: it cannot be read.
-fn bound<T>(
+pub(super) fn bound<T>(
     source: &dyn CatalogSource,
     context: &TextContext,
     read: impl FnOnce(&mut Binder<'_>) -> Result<T>,

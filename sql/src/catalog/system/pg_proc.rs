@@ -126,6 +126,9 @@ fn routine(desc: &TableDesc, routine: &RoutineDesc) -> Row {
             ("prosrc", text(&routine.source)),
         ],
     );
+    if let Some(body) = &routine.sql_body {
+        VIEW.set(&mut row, &[("prosqlbody", text(body))]);
+    }
     if routine.aggregate.is_some() {
         // There is nothing to call.
         VIEW.set(&mut row, &[("prolang", oid(INTERNAL_LANGUAGE)), ("prosrc", text("aggregate_dummy"))]);

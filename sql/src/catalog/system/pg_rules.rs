@@ -1,7 +1,9 @@
 //! `pg_rules`, and rules as text.
 
+use std::sync::Arc;
+
 use super::cell::*;
-use super::definition::relation_name;
+use super::definition::{bound, relation_name};
 use super::{CatalogSource, Row, schema_name};
 use crate::catalog::{Oid, RuleDesc};
 use crate::parse::quote_identifier;
@@ -25,18 +27,20 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         .collect()
 }
 
-fn shown(source: &dyn CatalogSource, table: &TableDesc, rule: &RuleDesc, pretty: bool) -> String {
+fn shown(source: &dyn CatalogSource, table: &Arc<TableDesc>, rule: &RuleDesc, pretty: bool) -> String {
+    let deparsed = bound(source, &source.text(), |binder| binder.shown_rule(table, rule, pretty));
+    let rule = deparsed.as_ref().unwrap_or(rule);
     let short = relation_name(source, table.id).filter(|_| pretty);
     let relation = short.unwrap_or_else(|| {
         let schema = quote_identifier(&schema_name(source, table.schema));
         format!("{schema}.{}", quote_identifier(&table.name))
     });
-    let condition = rule.condition.as_ref().map_or(String::new(), |text| format!("\n   WHERE ({text})"));
+    let condition = rule.condition.as_ref().map_or(String::new(), |text| format!("\n   WHERE {text}"));
     let instead = if rule.is_instead { " INSTEAD" } else { "" };
     let actions = match rule.actions.as_slice() {
         [] => "NOTHING;".to_owned(),
-        [one] => format!(" {one};"),
-        all => format!("( {};\n);", all.join(";\n ")),
+        [one] => format!("{one};"),
+        all => format!("({};\n);", all.join(";\n")),
     };
     let (name, event) = (quote_identifier(&rule.name), rule.event.word());
     format!("CREATE RULE {name} AS\n    ON {event} TO {relation}{condition} DO{instead} {actions}")

@@ -117,9 +117,12 @@ pub fn definition(source: &dyn CatalogSource, oid: Oid) -> Result<Option<String>
     Ok(written(source, &desc))
 }
 
-/// `pg_get_function_sqlbody`: a body with RETURN or BEGIN ATOMIC, as it was written.
+/// `pg_get_function_sqlbody`: a body with RETURN or BEGIN ATOMIC, with current object names.
 pub fn sql_body(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
-    find(source, oid)?.routine.as_ref()?.sql_body.clone()
+    let desc = find(source, oid)?;
+    let stored = desc.routine.as_ref()?.sql_body.as_ref()?;
+    let shown = super::definition::bound(source, &source.text(), |binder| binder.shown_body(&desc));
+    shown.flatten().or_else(|| Some(stored.clone()))
 }
 
 fn written(source: &dyn CatalogSource, desc: &TableDesc) -> Option<String> {
@@ -149,7 +152,7 @@ fn written(source: &dyn CatalogSource, desc: &TableDesc) -> Option<String> {
         };
         writeln!(out, " SET {} TO {}", quote_identifier(name), values.join(", ")).expect("strings take all");
     }
-    match &routine.sql_body {
+    match &sql_body(source, oid) {
         Some(body) => out.push_str(body),
         None => {
             let mut tag = format!("${word}");

@@ -278,7 +278,12 @@ impl Printer<'_> {
 
     /// An expression without what it is converted to where it stands.
     pub(super) fn plain(&mut self, expr: &Expr) {
+        let notes = self.notes;
         match &expr.kind {
+            ExprKind::Column(_) if notes.parameters.contains_key(&expr.position) => {
+                let (slot, field) = &notes.parameters[&expr.position];
+                self.parameter_field(*slot, field.as_deref());
+            }
             ExprKind::Column(_) | ExprKind::Wildcard(_) if self.whole_row(expr).is_some() => {
                 self.out += &format!("{}.*", quote_identifier(&self.whole_row(expr).unwrap_or_default()));
             }
@@ -294,6 +299,9 @@ impl Printer<'_> {
                 }
             }
             ExprKind::Column(parts) => {
+                if let Some((target, name)) = self.conflict_target.zip(parts.last()) {
+                    return self.target_column(target, &name.name);
+                }
                 let column = self.notes.columns.get(&expr.position);
                 let is_row = self.notes.rows.contains_key(&expr.position);
                 if let (Some(name), Some(column), false) = (self.row, column, is_row) {
@@ -308,11 +316,13 @@ impl Printer<'_> {
                 }
             }
             ExprKind::Wildcard(parts) => {
+                // The schema or routine that qualifies the name may be renamed.
+                let parts = &parts[parts.len().saturating_sub(1)..];
                 self.list(parts, ".", |printer, part| printer.name(&part.name));
                 self.push(".*");
             }
             ExprKind::Literal(literal) => self.literal(literal, expr.position),
-            ExprKind::Param(index) => self.out += &format!("${}", index + 1),
+            ExprKind::Param(index) => self.parameter(*index),
             ExprKind::Unary { operator: symbol, operand } => self.operation(|printer| {
                 printer.operator(symbol, expr.position);
                 printer.push(" ");
@@ -710,7 +720,7 @@ impl Printer<'_> {
             self.push(" ");
             self.expr(operand);
         }
-        let space = if self.is_stored() { " " } else { "" };
+        let space = if self.is_one_line { " " } else { "" };
         for (condition, result) in whens {
             self.push(space);
             self.line("WHEN ", 0, 0, 0);

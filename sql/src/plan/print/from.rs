@@ -107,13 +107,14 @@ impl Printer<'_> {
         table.position_of(attnum).map(|at| table.columns[at].name.clone())
     }
 
-    pub(super) fn from(&mut self, items: &[TableRef]) {
+    /// Prints a FROM or USING list after `keyword`.
+    pub(super) fn from(&mut self, keyword: &str, items: &[TableRef]) {
         let mut siblings = Vec::new();
         items.iter().for_each(|item| positions(item, &mut siblings));
         let outer = std::mem::replace(&mut self.siblings, siblings);
         for (n, item) in items.iter().enumerate() {
             if n == 0 {
-                self.line(" FROM ", -STEP, STEP, 2);
+                self.line(keyword, -STEP, STEP, 2);
                 self.item_of_from(item);
             } else {
                 self.push(", ");
@@ -123,23 +124,29 @@ impl Printer<'_> {
         self.siblings = outer;
     }
 
-    fn item_of_from(&mut self, item: &TableRef) {
+    /// Prints a table reference and returns the name that it has without an alias.
+    pub(super) fn table_name(&mut self, name: &ObjectName) -> String {
+        let id = self.notes.relations.get(&name.position).and_then(|relation| relation.id);
+        let own = self.own_name(name);
+        if name.only {
+            self.push("ONLY ");
+        }
+        match id {
+            None => self.name(&name.name),
+            Some(id) if self.is_stored() => self.out += &format!("{RELATIONS_BY_OID}.\"{id}\""),
+            Some(id) => {
+                let names = self.context.names.as_ref();
+                let shown = names.and_then(|names| names.relation_name(id));
+                self.out += &shown.unwrap_or_else(|| quote_identifier(&own));
+            }
+        }
+        own
+    }
+
+    pub(super) fn item_of_from(&mut self, item: &TableRef) {
         match item {
             TableRef::Table { name, alias } => {
-                let id = self.notes.relations.get(&name.position).and_then(|relation| relation.id);
-                let own = self.own_name(name);
-                if name.only {
-                    self.push("ONLY ");
-                }
-                match id {
-                    None => self.name(&name.name),
-                    Some(id) if self.is_stored() => self.out += &format!("{RELATIONS_BY_OID}.\"{id}\""),
-                    Some(id) => {
-                        let names = self.context.names.as_ref();
-                        let shown = names.and_then(|names| names.relation_name(id));
-                        self.out += &shown.unwrap_or_else(|| quote_identifier(&own));
-                    }
-                }
+                let own = self.table_name(name);
                 self.alias(name.position, alias.as_ref(), Some(&own));
             }
             TableRef::Subquery { query, alias, lateral, position } => {

@@ -11,12 +11,15 @@ mod call;
 mod expr;
 mod from;
 mod query;
+mod statement;
+
+pub use statement::{RuleClause, shown_body, shown_rule_clause, stored_body, stored_rule_clause};
 
 use std::collections::BTreeMap;
 
 use crate::ast::{Expr, ExprKind, Query, Select, TypeName};
 use crate::bind::{NotedColumn, Notes};
-use crate::catalog::CatalogReader;
+use crate::catalog::{CatalogReader, TableDesc};
 use crate::parse::quote_identifier;
 use crate::types::name::by_oid;
 use crate::types::{TextContext, Type};
@@ -151,6 +154,12 @@ struct Printer<'a> {
     taken: Vec<String>,
     /// There is no query around what is printed.
     row: Option<Columns<'a>>,
+    /// The routine whose argument names replace `$n`.
+    routine: Option<&'a TableDesc>,
+    /// Within an ON CONFLICT inference clause: the text position of the INSERT's table.
+    conflict_target: Option<usize>,
+    /// Suppresses line breaks and indentation.
+    is_one_line: bool,
 }
 
 impl<'a> Printer<'a> {
@@ -161,7 +170,20 @@ impl<'a> Printer<'a> {
     ) -> Printer<'a> {
         let (called, taken) = (BTreeMap::new(), Vec::new());
         let siblings = Vec::new();
-        Printer { notes, context, people, out: String::new(), indent: 0, called, siblings, taken, row: None }
+        Printer {
+            notes,
+            context,
+            people,
+            out: String::new(),
+            indent: 0,
+            called,
+            siblings,
+            taken,
+            row: None,
+            routine: None,
+            conflict_target: None,
+            is_one_line: people.is_none(),
+        }
     }
 
     fn is_stored(&self) -> bool {
@@ -192,7 +214,7 @@ impl<'a> Printer<'a> {
 
     /// A word that begins a line. The indentation moves by `before`, then by `after`; `plus` counts for this line.
     fn line(&mut self, word: &str, before: i32, after: i32, plus: i32) {
-        if self.is_stored() {
+        if self.is_one_line {
             self.push(word);
             return;
         }
@@ -216,7 +238,7 @@ impl<'a> Printer<'a> {
     /// An item of a list, which goes into a line of its own unless there is room. `goes_on`: it is not the first;
     /// `is_alone`: it does so in any case. Returns whether it took several lines.
     fn item(&mut self, goes_on: bool, is_alone: bool, print: impl FnOnce(&mut Self)) -> bool {
-        let Some((_, layout)) = self.people else {
+        let Some((_, layout)) = self.people.filter(|_| !self.is_one_line) else {
             print(self);
             return false;
         };

@@ -3,7 +3,7 @@
 use super::{Printer, STEP};
 use crate::ast::{
     CommonTable, CycleClause, Distinct, Expr, ExprKind, GroupItem, Ident, Literal, LockWait, OrderItem,
-    Query, QueryBody, SearchClause, Select, SelectItem, SetLink, SetOperator, Statement,
+    Query, QueryBody, SearchClause, Select, SelectItem, SetLink, SetOperator,
 };
 use crate::bind::{NotedColumn, figure_name};
 use crate::parse::quote_identifier;
@@ -18,6 +18,8 @@ enum Value<'q> {
     Expr(&'q Expr),
     Column(NotedColumn),
     Field(&'q Expr, String),
+    /// A field of the routine argument with this index.
+    ParameterField(usize, String),
 }
 
 /// A side of a set operation, which parentheses do not hide.
@@ -46,7 +48,7 @@ impl<'q> Side<'q> {
     }
 }
 
-fn has_clauses(query: &Query) -> bool {
+pub(super) fn has_clauses(query: &Query) -> bool {
     !query.with.is_empty()
         || !query.order_by.is_empty()
         || query.limit.is_some()
@@ -135,7 +137,7 @@ impl Printer<'_> {
         self.taken.truncate(taken);
     }
 
-    fn with(&mut self, tables: &[CommonTable]) {
+    pub(super) fn with(&mut self, tables: &[CommonTable]) {
         if tables.is_empty() {
             return;
         }
@@ -154,9 +156,7 @@ impl Printer<'_> {
                 Some(false) => " AS NOT MATERIALIZED (",
             });
             printer.line("", 0, 0, 0);
-            if let Statement::Query(query) = &*table.statement {
-                printer.query(query, None, true);
-            }
+            printer.statement(&table.statement, true);
             printer.line("", 0, 0, 0);
             printer.push(")");
             table.search.iter().for_each(|clause| printer.search(clause));
@@ -196,7 +196,9 @@ impl Printer<'_> {
         visible: bool,
     ) -> Option<Vec<Output<'q>>> {
         self.indent += STEP;
-        self.push(" ");
+        if self.is_stored() || !self.is_one_line || !self.out.ends_with(['(', ' ']) {
+            self.push(" ");
+        }
         match body {
             QueryBody::Select(select) => Some(self.select(select, names, visible)),
             QueryBody::Values(rows) => {
@@ -254,7 +256,7 @@ impl Printer<'_> {
         } else {
             self.line("", 0, 0, 0);
         }
-        if self.is_stored() {
+        if self.is_one_line {
             self.push(" ");
         }
         self.push(match link.operator {
@@ -309,13 +311,8 @@ impl Printer<'_> {
                 self.push(")");
             }
         }
-        let mut is_long = false;
-        for (n, output) in outputs.iter().enumerate() {
-            self.push(if n == 0 { " " } else { ", " });
-            let name = names.and_then(|names| names.get(n)).unwrap_or(&output.name);
-            is_long = self.item(n > 0, is_long, |printer| printer.output(output, name, visible));
-        }
-        self.from(&select.from);
+        self.output_list(&outputs, names, visible);
+        self.from(" FROM ", &select.from);
         if let Some(filter) = &select.filter {
             self.line(" WHERE ", -STEP, STEP, 1);
             self.expr(filter);
@@ -337,6 +334,16 @@ impl Printer<'_> {
             });
         }
         outputs
+    }
+
+    /// Prints a select list or a RETURNING list.
+    pub(super) fn output_list(&mut self, outputs: &[Output<'_>], names: Option<&[String]>, visible: bool) {
+        let mut is_long = false;
+        for (n, output) in outputs.iter().enumerate() {
+            self.push(if n == 0 { " " } else { ", " });
+            let name = names.and_then(|names| names.get(n)).unwrap_or(&output.name);
+            is_long = self.item(n > 0, is_long, |printer| printer.output(output, name, visible));
+        }
     }
 
     /// An item of GROUP BY; `within`: of GROUPING SETS.
@@ -396,7 +403,7 @@ impl Printer<'_> {
                 }
                 _ => None,
             },
-            Value::Field(..) => None,
+            Value::Field(..) | Value::ParameterField(..) => None,
         };
         let own = own.or_else(|| (!visible).then(|| "?column?".to_owned()));
         if self.is_stored() || own.as_deref() != Some(name) {
@@ -408,6 +415,7 @@ impl Printer<'_> {
         match value {
             Value::Expr(expr) => self.expr(expr),
             Value::Column(column) => self.column(column),
+            Value::ParameterField(slot, field) => self.parameter_field(*slot, Some(field.as_str())),
             Value::Field(operand, field) => {
                 self.push("(");
                 self.expr(operand);
@@ -426,7 +434,16 @@ impl Printer<'_> {
             match item {
                 SelectItem::Star(position) => outputs.extend(star(position)),
                 SelectItem::Expr { expr, alias } => match &expr.kind {
-                    ExprKind::Wildcard(_) => outputs.extend(star(&expr.position)),
+                    ExprKind::Wildcard(_) => match self.notes.parameters.get(&expr.position) {
+                        None => outputs.extend(star(&expr.position)),
+                        Some((slot, _)) => {
+                            let fields = self.notes.fields.get(&expr.position).into_iter().flatten();
+                            outputs.extend(fields.map(|name| Output {
+                                name: name.clone(),
+                                value: Value::ParameterField(*slot, name.clone()),
+                            }));
+                        }
+                    },
                     ExprKind::Fields(operand) => {
                         let fields = self.notes.fields.get(&expr.position).into_iter().flatten();
                         outputs.extend(fields.map(|name| Output {
@@ -523,7 +540,7 @@ impl Printer<'_> {
         let value = output.map_or(&own, |output| &output.value);
         let needs = match value {
             Value::Expr(expr) => !self.is_word(expr) && (self.is_pretty() || self.is_call(expr)),
-            Value::Column(_) | Value::Field(..) => false,
+            Value::Column(_) | Value::Field(..) | Value::ParameterField(..) => false,
         };
         self.push(if needs { "(" } else { "" });
         self.value(value);
