@@ -216,6 +216,10 @@ pub struct Txn {
     pub(crate) start_ts: Timestamp,
     /// The highest snapshot that it has left for an earlier one, or for none.
     left_ts: Timestamp,
+    /// When the latest statement began that reads at an older snapshot; zero if there was none.
+    pub(crate) statement_ts: Timestamp,
+    /// Lower bound of the commit timestamp ([`Txn::commit_no_earlier_than`]). Only grows.
+    min_commit_ts: Timestamp,
     /// Keeps `read_ts`, and what was seen under locks before it, from being collected.
     pub(crate) pin: Option<Pin>,
     /// What others may have committed into the watched span before a snapshot that is of use.
@@ -296,6 +300,8 @@ impl Txn {
             read_ts: Timestamp::ZERO,
             start_ts: Timestamp::ZERO,
             left_ts: Timestamp::ZERO,
+            statement_ts: Timestamp::ZERO,
+            min_commit_ts: Timestamp::ZERO,
             pin: None,
             expected: None,
             put_off: None,
@@ -418,6 +424,11 @@ impl Txn {
     /// [`Txn::restart_statement`] goes back to.
     pub async fn begin_statement(&mut self) -> Result<(), TxnError> {
         self.check_running()?;
+        // The other levels commit at the current time, and a snapshot that is still to be
+        // acquired will be later than this moment.
+        if !self.wants_snapshot && self.is_serializable() {
+            self.statement_ts = self.db.store().hlc().reading();
+        }
         if self.inside != Inside::Nothing {
             self.begin_part();
             return Ok(());
@@ -921,7 +932,24 @@ impl Txn {
         let hash = KeyHash::of(&key);
         self.see_points();
         self.buffer.write(key, hash, self.write_seq, value, &self.points);
+        self.commit_no_earlier_than(self.statement_ts);
         Ok(())
+    }
+
+    /// Keeps the transaction's writes from committing below `ts`, which must not be ahead of this
+    /// node's clock. Under SERIALIZABLE the commit then refreshes the reads up to `ts`.
+    ///
+    /// Every write calls this with the start of its statement, so that a historical read from
+    /// before a statement never shows its effects (R52). SQL adds the allocation timestamps of the
+    /// sequence values, row ids and OIDs that it used (R51).
+    #[inline]
+    pub fn commit_no_earlier_than(&mut self, ts: Timestamp) {
+        self.min_commit_ts = self.min_commit_ts.max(ts);
+    }
+
+    /// Returns the timestamp that the commit must exceed, or zero if the snapshot is late enough.
+    pub(crate) fn commit_floor(&self) -> Timestamp {
+        if self.min_commit_ts > self.read_ts { self.min_commit_ts } else { Timestamp::ZERO }
     }
 
     /// Marks the present point.
@@ -1161,6 +1189,11 @@ impl Txn {
     }
 
     async fn commit_writes(&mut self) -> Result<Timestamp, TxnError> {
+        if self.has_writes() && !self.commit_floor().is_zero() {
+            // Requests carry this clock, so every leaseholder's clock passes the floor. That is
+            // enough for commits that take the current time, such as those of intents.
+            self.db.store().hlc().observe(self.min_commit_ts);
+        }
         if self.options.is_strict {
             Box::pin(self.come_last()).await?;
         }
@@ -1199,10 +1232,10 @@ impl Txn {
             self.spare_last_snapshot().await?;
         }
         let read_ts = self.snapshot().await?;
-        let identity = self.new_identity(keys[0].key.clone());
+        let (identity, floor) = (self.new_identity(keys[0].key.clone()), self.commit_floor());
         self.earlier_reads.append(&mut self.reads);
         let Parts { participant, asking, locks, earlier_reads, .. } = self.parts();
-        participant.commit(&asking, locks, earlier_reads, Writes { identity, read_ts, keys }).await
+        participant.commit(&asking, locks, earlier_reads, Writes { identity, read_ts, floor, keys }).await
     }
 
     /// Where the last statement of READ COMMITTED has read nothing, nothing will be at its snapshot, and the commit does not go by it: no

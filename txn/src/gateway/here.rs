@@ -347,13 +347,14 @@ impl Here {
         reads: &mut ReadSet,
         writes: Writes,
     ) -> Result<Timestamp, TxnError> {
-        let Writes { identity, read_ts, keys } = writes;
+        let Writes { identity, read_ts, floor, keys } = writes;
         let request = CommitRequest {
             who: self.who,
             node: self.who.node,
             identity: identity.clone(),
             isolation: asking.options.isolation,
             read_ts,
+            floor,
             writes: keys,
             locks: locks.iter(),
             reads,
@@ -396,7 +397,7 @@ impl Here {
         what: Preparing,
         manner: Manner,
     ) -> Result<Option<Timestamp>, TxnError> {
-        let Preparing::Writes(Writes { identity, read_ts, keys }) = what else {
+        let Preparing::Writes(Writes { identity, read_ts, floor, keys }) = what else {
             let ignored = asking.intents.expect("it has intents").ignored.clone();
             let prepared = self.leaseholder.prepare_intents(self.entered(), self.who.node, ignored).await?;
             self.prepared = Some(prepared.0);
@@ -408,6 +409,7 @@ impl Here {
             identity,
             isolation: asking.options.isolation,
             read_ts,
+            floor,
             writes: keys,
             reads,
             manner,

@@ -214,6 +214,7 @@ impl Txn {
                 self.certain.delete(key, self.write_seq);
             }
         }
+        self.commit_no_earlier_than(self.statement_ts);
         self.flush_buffer(false).await?;
         self.see_points();
         let mut rest = rows;

@@ -111,7 +111,7 @@ impl Txn {
         let (identity, read_ts) = (self.new_identity(identity_key), self.read_ts);
         let parts = writes.into_iter().map(|(captain, keys)| {
             let span = span_of(&keys[0].key, &keys[keys.len() - 1].key);
-            let writes = Writes { identity: identity.clone(), read_ts, keys };
+            let writes = Writes { identity: identity.clone(), read_ts, floor: self.commit_floor(), keys };
             (captain, (Preparing::Writes(writes), span))
         });
         let parts = parts.collect();

@@ -185,6 +185,8 @@ pub(crate) struct Settling {
 pub(crate) struct Writes {
     pub(crate) identity: TxnIdentity,
     pub(crate) read_ts: Timestamp,
+    /// The commit timestamp must exceed this; zero if there is no such bound.
+    pub(crate) floor: Timestamp,
     /// Ascending by key, and not none.
     pub(crate) keys: Vec<KeyWrite>,
 }

@@ -922,6 +922,7 @@ fn commit_of(asking: &Asking<'_>, writes: &Writes, reads: Reads) -> Commit {
         identity: (&writes.identity).into(),
         level: Level::from(asking.options.isolation).into(),
         read_ts: writes.read_ts.0,
+        floor: writes.floor.0,
         writes: writes.keys.iter().map(|write| Write::new(&write.key, &write.values, true)).collect(),
         reads,
         lease: 0,

@@ -9,7 +9,8 @@
 //!    shares the slot was written;
 //! 3. choose the commit timestamp: the read timestamp where nobody has read the written keys at or
 //!    above it, else the lowest above those reads and above the versions that are superseded. The clock is
-//!    ahead of it, so whoever begins after the commit reads above it;
+//!    ahead of it, so whoever begins after the commit reads above it. It is also above the
+//!    gateway's lower bound ([`crate::Txn::commit_no_earlier_than`]);
 //! 4. if it moved, refresh what was read up to there: what others have committed since does not matter, as this
 //!    transaction comes before them;
 //! 5. replicate the new versions and the marker by which a resend would be recognized (R7), where the keys lie in several
@@ -89,6 +90,8 @@ pub struct CommitRequest<'a> {
     pub isolation: Isolation,
     /// Where it read.
     pub read_ts: Timestamp,
+    /// The commit timestamp must exceed this; zero if there is no such bound.
+    pub floor: Timestamp,
     /// Ascending by key.
     pub writes: Vec<KeyWrite>,
     /// Its locks: those that were read and are not written are confirmed.
@@ -124,14 +127,14 @@ pub struct Committed {
 impl Leaseholder {
     /// Commits.
     pub async fn commit(self: &Arc<Leaseholder>, request: CommitRequest<'_>) -> Result<Committed, TxnError> {
-        let CommitRequest { who, node, identity, isolation, read_ts, mut writes, .. } = request;
+        let CommitRequest { who, node, identity, isolation, read_ts, floor, mut writes, .. } = request;
         let CommitRequest { locks, reads, patience, answers_first, .. } = request;
         let lease = self.lease()?;
         // The locks taken on the way go behind the latches.
         let (mut latch, taken) = self.latch_for_write(who, None, &mut writes, patience).await?;
         latch.keep_secret();
         let choice = Choice { node, isolation, read_ts, reads };
-        let commit_ts = self.validate_and_choose(&mut latch, &mut writes, choice).await?;
+        let commit_ts = self.validate_and_choose(&mut latch, &mut writes, choice, floor).await?;
         let own = Own { latch: Some(latch.set()), ..Own::default() };
         let moves = (isolation == Isolation::Serializable).then_some(read_ts);
         if !self.store.is_alone() {
@@ -155,12 +158,13 @@ impl Leaseholder {
         Ok(Committed { ts: commit_ts, rest })
     }
 
-    /// Steps 2 and 3.
+    /// Steps 2 and 3. The result exceeds `floor`, which this node's clock has already reached.
     pub(super) async fn validate_and_choose(
         &self,
         latch: &mut LatchGuard,
         writes: &mut [KeyWrite],
         choice: Choice<'_>,
+        floor: Timestamp,
     ) -> Result<Timestamp, TxnError> {
         self.validate(latch, writes, &choice)?;
         let Choice { isolation, read_ts, reads, .. } = choice;
@@ -174,7 +178,7 @@ impl Leaseholder {
             let versions = writes.iter().map(|write| write.seen.as_ref().map(|seen| seen.ts));
             superseded = versions.reduce(|a, b| Some(a?.max(b?))).expect("a commit writes");
         }
-        self.choose_timestamp(latch, read_ts, superseded).await
+        self.choose_timestamp(latch, read_ts, superseded.map(|ts| ts.max(floor))).await
     }
 
     /// Step 2.

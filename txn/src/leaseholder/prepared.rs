@@ -225,6 +225,8 @@ pub struct Preparation<'a> {
     pub isolation: Isolation,
     /// Where it read.
     pub read_ts: Timestamp,
+    /// The commit timestamp must exceed this; zero if there is no such bound.
+    pub floor: Timestamp,
     /// Ascending by key.
     pub writes: Vec<KeyWrite>,
     /// What it read here.
@@ -355,7 +357,7 @@ impl Leaseholder {
         self: &Arc<Leaseholder>,
         request: Preparation<'_>,
     ) -> Result<Option<(Arc<Prepared>, Timestamp)>, TxnError> {
-        let Preparation { who, node, identity, isolation, read_ts, mut writes, .. } = request;
+        let Preparation { who, node, identity, isolation, read_ts, floor, mut writes, .. } = request;
         let Preparation { reads, manner, patience, .. } = request;
         self.lease()?;
         if let Manner::At(ts) = manner {
@@ -376,7 +378,7 @@ impl Leaseholder {
             let Some(ts) = latch.choose(|| only.take()) else { return Ok(None) };
             ts
         } else {
-            self.validate_and_choose(&mut latch, &mut writes, choice).await?
+            self.validate_and_choose(&mut latch, &mut writes, choice, floor).await?
         };
         let what = What::Latched(Arc::clone(latch.set()), writes);
         let held = Held::Latches(latch, taken);

@@ -752,6 +752,7 @@ impl Leaseholder {
             identity,
             isolation,
             read_ts,
+            floor: Timestamp(commit.floor),
             writes: key_writes(commit.writes, locks, false)?,
             locks: locks.iter(),
             reads: &mut *reads,
@@ -810,6 +811,7 @@ impl Leaseholder {
             identity: TxnIdentity::try_from(&commit.identity)?,
             isolation: commit.level().into(),
             read_ts: Timestamp(commit.read_ts),
+            floor: Timestamp(commit.floor),
             writes: key_writes(commit.writes, locks, false)?,
             reads: &*reads,
             manner: match &settle {

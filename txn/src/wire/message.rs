@@ -843,6 +843,9 @@ pub struct Commit {
     /// effect, nor under a later one for as long as that has not seen it.
     #[prost(uint64, tag = "7")]
     pub lease: u64,
+    /// The commit timestamp must exceed this; zero if there is no such bound.
+    #[prost(fixed64, tag = "8")]
+    pub floor: u64,
 }
 
 /// Commits what was written as intents.

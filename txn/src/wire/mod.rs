@@ -106,7 +106,7 @@ pub use cairn_kv::seam::NodeId;
 pub use message::*;
 
 /// Newest version of requests and answers that this binary understands; the one it sends.
-pub const WIRE_VERSION: u32 = 14;
+pub const WIRE_VERSION: u32 = 15;
 
 /// No encoded request or answer is longer.
 pub const MAX_MESSAGE_BYTES: usize = (4 << 20) + (1 << 20);
