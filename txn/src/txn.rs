@@ -25,7 +25,7 @@ use crate::gateway::participant::{LockingRead, Participant, Parts, Writes};
 use crate::gateway::read_set::ReadSet;
 use crate::gateway::references::Certain;
 use crate::gateway::rest::Rest;
-use crate::gateway::sides::{Side, refresh_all};
+use crate::gateway::sides::Side;
 use crate::gateway::turns::Prospects;
 use crate::leaseholder::admit::behind;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity, changed_leaseholder, concurrent_update};
@@ -182,7 +182,6 @@ pub struct Around {
     left: Left,
     inside: Inside,
     passes_over: bool,
-    searched_at: Option<Timestamp>,
 }
 
 /// Whether statements run inside of another one.
@@ -260,8 +259,6 @@ pub struct Txn {
     pub(crate) earlier_reads: ReadSet,
     /// What the running statement read.
     pub(crate) reads: ReadSet,
-    /// What searches read: it counts only once one has failed ([`Txn::count_searches`]).
-    pub(crate) searched: ReadSet,
     /// Keys that were referred to, and exist.
     pub(crate) certain: Certain,
     pub(crate) locks: HeldLocks,
@@ -275,10 +272,8 @@ pub struct Txn {
     notes: Vec<Note>,
     /// Scans are remembered whatever the isolation level.
     pub(crate) remembers_looks: bool,
-    /// Reads do not count ([`Txn::pass_over`]).
+    /// Reads skip keys that are being committed ([`Txn::pass_over`]).
     passes_over: bool,
-    /// Where the first of those was.
-    pub(crate) searched_at: Option<Timestamp>,
     /// How often [`Txn::foresee`] has gone through what was read.
     pub(crate) foreseen: u8,
     /// See [`Txn::refused`].
@@ -323,7 +318,6 @@ impl Txn {
             buffer: WriteBuffer::default(),
             earlier_reads: ReadSet::default(),
             reads: ReadSet::default(),
-            searched: ReadSet::default(),
             certain: Certain::default(),
             locks: HeldLocks::default(),
             prospects: Prospects::default(),
@@ -333,7 +327,6 @@ impl Txn {
             notes: Vec::new(),
             remembers_looks: false,
             passes_over: false,
-            searched_at: None,
             foreseen: 0,
             refused: None,
             rest: None,
@@ -426,7 +419,7 @@ impl Txn {
         self.check_running()?;
         // The other levels commit at the current time, and a snapshot that is still to be
         // acquired will be later than this moment.
-        if !self.wants_snapshot && self.is_serializable() {
+        if !self.wants_snapshot && self.remembers_reads() {
             self.statement_ts = self.db.store().hlc().reading();
         }
         if self.inside != Inside::Nothing {
@@ -492,7 +485,6 @@ impl Txn {
             left,
             inside: std::mem::replace(&mut self.inside, inside),
             passes_over: std::mem::take(&mut self.passes_over),
-            searched_at: self.searched_at.take(),
         }
     }
 
@@ -500,7 +492,7 @@ impl Txn {
     pub fn leave_statement(&mut self, around: Around) {
         let was_frozen = std::mem::replace(&mut self.inside, around.inside) == Inside::Frozen;
         self.around.pop();
-        (self.passes_over, self.searched_at) = (around.passes_over, around.searched_at);
+        self.passes_over = around.passes_over;
         self.read_seq = around.left.read_seq;
         self.points.0.clear();
         // What is frozen has read where this one does, also where it was the first of them to read.
@@ -707,15 +699,11 @@ impl Txn {
 
     /// Locks up to `most` of some rows that the running statement has read, in their order, and returns the positions of
     /// those. Rows that others have locked, or have changed since, are passed over: nobody is waited for.
-    ///
-    /// `searched_at`: where the search began that has found them ([`Txn::pass_over`]). The snapshot moves at each further crew,
-    /// and no refresh looks at what a search has read: a row that has changed on the way is [`TxnError::Retry`].
     pub async fn lock_some(
         &mut self,
         keys: &[Bytes],
         strength: LockStrength,
         most: usize,
-        searched_at: Option<Timestamp>,
     ) -> Result<Vec<usize>, TxnError> {
         /// Keys asked for at once.
         const KEYS: usize = 256;
@@ -733,12 +721,6 @@ impl Txn {
             let wanted = Wanted { strength, read_ts, most: left, seq };
             let Parts { participant, asking, locks, .. } = self.parts();
             let mut some = participant.lock_some(&asking, locks, keys, wanted).await?;
-            if let Some(since) = searched_at.filter(|since| *since < read_ts) {
-                let mut locked = some.iter().map(|at| &keys[*at as usize]);
-                if let Some(key) = locked.find(|key| self.was_seen_changed(key, since)) {
-                    return Err(concurrent_update(key));
-                }
-            }
             if strength == LockStrength::KEY_SHARE {
                 let chosen: Vec<Bytes> = some.iter().map(|at| keys[*at as usize].clone()).collect();
                 let exist = self.refer_to(&chosen, Vec::new()).await?;
@@ -753,40 +735,18 @@ impl Txn {
         Ok(found)
     }
 
-    /// Whether a row that was there at `since` has been found otherwise under its lock, at the present side.
-    fn was_seen_changed(&self, key: &[u8], since: Timestamp) -> bool {
-        let seen = self.locks.find(key, KeyHash::of(key)).and_then(|lock| lock.seen.as_ref());
-        // Zero: its deletion is forgotten.
-        self.buffered(key).is_none() && seen.is_some_and(|seen| seen.ts > since || seen.ts.is_zero())
-    }
-
-    /// Whether what is read from now on is only searched for rows to lock by [`Txn::lock_some`]: what is passed over does not
-    /// matter to anybody. So it does not count as read, and rows that are just being changed may be missing.
-    /// Returns where the first such read was since this was last called.
-    pub fn pass_over(&mut self, passes: bool) -> Option<Timestamp> {
-        self.passes_over = passes;
-        self.searched_at.take()
+    /// Marks the following reads as a search for rows to pass to [`Txn::lock_some`], or ends the
+    /// search. A search omits rows whose commit is in flight instead of waiting for them.
+    ///
+    /// Under SERIALIZABLE a search is an ordinary read: the transaction may act on what it did not
+    /// find, so it must see its whole snapshot and validate it.
+    pub fn pass_over(&mut self, passes: bool) {
+        self.passes_over = passes && !self.remembers_reads();
     }
 
     /// Whether that is so.
     pub fn passes_over(&self) -> bool {
         self.passes_over
-    }
-
-    /// A search that began at `since` has failed, which tells of rows that it has not locked: so what searches have read counts as
-    /// read after all. [`TxnError::Retry`]: the snapshot has moved past a change of it, so the failure may be true nowhere.
-    pub async fn count_searches(&mut self, since: Timestamp) -> Result<(), TxnError> {
-        let upto = self.read_ts;
-        let (asking, mut sides) = self.sides();
-        if since < upto {
-            let searched: Vec<_> =
-                sides.iter_mut().map(|side| (&mut *side.participant, [&mut *side.searched])).collect();
-            refresh_all(&asking, searched, (since, upto)).await?;
-        }
-        for side in sides {
-            side.earlier_reads.append(side.searched);
-        }
-        Ok(())
     }
 
     /// Lets go of an object's lock before the transaction ends; `kept`: it had been locked more strongly, and is locked like
@@ -1155,11 +1115,9 @@ impl Txn {
             }
             side.reads.clear();
             side.earlier_reads.clear();
-            side.searched.clear();
         }
         self.reads.clear();
         self.earlier_reads.clear();
-        self.searched.clear();
         self.around.clear();
         self.take_back(Savepoint::START);
         self.inside = Inside::Nothing;
@@ -1323,12 +1281,6 @@ impl Txn {
     /// Whether reads must be found unchanged when the timestamp moves.
     #[inline]
     pub fn remembers_reads(&self) -> bool {
-        self.is_serializable() && !self.passes_over
-    }
-
-    /// Whether it is SERIALIZABLE, and reads the present.
-    #[inline]
-    pub(crate) fn is_serializable(&self) -> bool {
         self.options.isolation == Isolation::Serializable && self.options.as_of.is_none()
     }
 

@@ -187,10 +187,10 @@ async fn statement(txn: &mut Txn, op: &Op) -> Result<Answer, Error> {
             let span = Scan { start: prefix(table, 0), end: prefix(table, 1), reverse: false };
             txn.pass_over(true);
             let rows = scan(txn, span, |key, value| (decode(&key[1..]), decode(value))).await;
-            let searched_at = txn.pass_over(false);
+            txn.pass_over(false);
             let rows = rows?;
             let keys: Vec<Bytes> = rows.iter().map(|(key, _)| row_key(table, *key)).collect();
-            let taken = txn.lock_some(&keys, LockStrength::Exclusive, 1, searched_at).await?;
+            let taken = txn.lock_some(&keys, LockStrength::Exclusive, 1).await?;
             Answer::Rows(taken.into_iter().map(|at| rows[at]).collect())
         }
         Op::Scan { table } => {

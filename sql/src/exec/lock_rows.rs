@@ -4,8 +4,8 @@
 //! where foreign keys refer to the table ([`super::references`]).
 //!
 //! Rows are locked as they are asked for: below LIMIT 1 one is. SKIP LOCKED passes over those that others have, all rows at
-//! hand with one request, and where nothing but the table is read the search is forgotten: it says nothing of the
-//! rows that it leaves out ([`cairn_txn::Txn::lock_some`]), unless it fails on one.
+//! hand with one request, and below SERIALIZABLE its search does not wait for commits in flight
+//! ([`cairn_txn::Txn::pass_over`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,8 +55,6 @@ struct LockRows {
     left: Option<usize>,
     /// Where a search reads.
     read_ts: Option<Timestamp>,
-    /// Where it began to: the snapshot may have moved on at another crew.
-    searched_at: Option<Timestamp>,
 }
 
 impl Plan for Arc<LockRowsPlan> {
@@ -67,7 +65,6 @@ impl Plan for Arc<LockRowsPlan> {
             rest: None,
             left: None,
             read_ts: None,
-            searched_at: None,
         })
     }
 }
@@ -151,7 +148,6 @@ impl LockRowsPlan {
         batch: &Batch,
         from: usize,
         most: usize,
-        searched_at: Option<Timestamp>,
     ) -> Result<Vec<usize>> {
         let strength = match self.strength {
             RowLock::KeyShare => LockStrength::KEY_SHARE,
@@ -161,7 +157,7 @@ impl LockRowsPlan {
         };
         let rows = (from..batch.len()).filter_map(|i| Some((i, self.key(batch, i)?)));
         let (rows, keys): (Vec<usize>, Vec<Bytes>) = rows.unzip();
-        let free = cx.txn.lock_some(&keys, strength, most, searched_at).await?;
+        let free = cx.txn.lock_some(&keys, strength, most).await?;
         let mut locked = Vec::with_capacity(free.len());
         for at in free {
             // One that somebody is just referring to stays locked, though it is passed over.
@@ -178,19 +174,13 @@ impl LockRowsPlan {
 
 impl LockRows {
     async fn read(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
-        if !self.plan.is_search {
+        if !self.plan.is_search || cx.txn.remembers_reads() {
             return self.input.next(cx).await;
         }
         cx.txn.pass_over(true);
         let batch = self.input.next(cx).await;
-        self.searched_at = self.searched_at.or(cx.txn.pass_over(false));
+        cx.txn.pass_over(false);
         self.read_ts = cx.txn.drawn();
-        if let Some(since) = self.searched_at
-            && batch.as_ref().is_err_and(|error| !error.fields().retryable)
-        {
-            // Who catches the error goes on by what it says.
-            Box::pin(cx.txn.count_searches(since)).await?;
-        }
         batch
     }
 
@@ -231,7 +221,7 @@ impl Operator for LockRows {
                 let plan = self.plan.clone();
                 let (locked, to) = match plan.wait {
                     LockWait::SkipLocked => {
-                        let free = plan.lock_free(cx, &batch, from, most, self.searched_at).await?;
+                        let free = plan.lock_free(cx, &batch, from, most).await?;
                         let to = if free.len() < most { batch.len() } else { free[free.len() - 1] + 1 };
                         let selection = free.iter().map(|i| batch.physical(*i) as u32).collect();
                         (Batch { selection: Some(selection), ..batch.clone() }, to)

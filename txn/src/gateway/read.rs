@@ -261,11 +261,6 @@ impl Txn {
         } else if self.remembers_looks {
             let (at, seq) = (self.read_ts, self.write_seq);
             self.reads.add_look(Look { start: start.clone(), end: end.clone(), at, seq });
-        } else if self.passes_over() {
-            self.searched_at.get_or_insert(self.read_ts);
-            if self.is_serializable() {
-                self.searched.add_span(start, end);
-            }
         }
         Ok(resume)
     }
@@ -285,11 +280,6 @@ impl Txn {
             self.statement_has_read = true;
             if self.remembers_reads() {
                 self.reads.add_point(key, hash, found.stamp);
-            } else if self.passes_over() {
-                self.searched_at.get_or_insert(self.read_ts);
-                if self.is_serializable() {
-                    self.searched.add_point(key, hash, found.stamp);
-                }
             }
         }
         Ok(found.exists)

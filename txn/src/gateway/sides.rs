@@ -47,7 +47,6 @@ pub(crate) struct Side {
     pub(crate) locks: HeldLocks,
     pub(crate) earlier_reads: ReadSet,
     pub(crate) reads: ReadSet,
-    pub(crate) searched: ReadSet,
 }
 
 /// A side, whether the transaction deals with it now or not.
@@ -57,7 +56,6 @@ pub(crate) struct AnySide<'a> {
     pub(crate) locks: &'a mut HeldLocks,
     pub(crate) earlier_reads: &'a mut ReadSet,
     pub(crate) reads: &'a mut ReadSet,
-    pub(crate) searched: &'a mut ReadSet,
 }
 
 impl Side {
@@ -73,7 +71,6 @@ impl Side {
             locks: HeldLocks::default(),
             earlier_reads: ReadSet::default(),
             reads: ReadSet::default(),
-            searched: ReadSet::default(),
         }
     }
 
@@ -152,7 +149,6 @@ impl Txn {
         std::mem::swap(&mut self.locks, &mut side.locks);
         std::mem::swap(&mut self.earlier_reads, &mut side.earlier_reads);
         std::mem::swap(&mut self.reads, &mut side.reads);
-        std::mem::swap(&mut self.searched, &mut side.searched);
     }
 
     /// All sides, and what a request to any of them says.
@@ -172,7 +168,6 @@ impl Txn {
             locks: &mut self.locks,
             earlier_reads: &mut self.earlier_reads,
             reads: &mut self.reads,
-            searched: &mut self.searched,
         };
         let aside = self.aside.iter_mut().map(|side| AnySide {
             captain: side.captain,
@@ -180,7 +175,6 @@ impl Txn {
             locks: &mut side.locks,
             earlier_reads: &mut side.earlier_reads,
             reads: &mut side.reads,
-            searched: &mut side.searched,
         });
         (asking, std::iter::once(present).chain(aside).collect())
     }

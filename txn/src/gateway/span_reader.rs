@@ -70,8 +70,6 @@ impl Txn {
         self.statement_has_read = true;
         if self.remembers_reads() {
             self.reads.add_span(&scan.start, &scan.end);
-        } else if self.passes_over() && self.is_serializable() {
-            self.searched.add_span(&scan.start, &scan.end);
         }
         let pin = source.live().pin_at(read_ts);
         let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;

@@ -1,9 +1,9 @@
 //! Taking a lock: the lock table, then what it does not know of.
 //!
 //! **Passing over what others have locked** ([`Leaseholder::lock_some`], SKIP LOCKED) asks for some rows out of many, and says
-//! nothing of those that it leaves out: any choice is right, whatever becomes of the others. So such a search need not be
-//! found unchanged when the transaction commits ([`crate::Txn::pass_over`]), and workers that take jobs from one queue do
-//! not fail because of one another. What is chosen counts as any locked row does: it is the newest version, it is noted as
+//! nothing of those that it leaves out: any choice is right, whatever becomes of the others. Below SERIALIZABLE the
+//! search is not validated ([`crate::Txn::pass_over`]), so workers that share a queue do not fail one another.
+//! What is chosen counts as any locked row does: it is the newest version, it is noted as
 //! seen under the lock, and the commit validates it (R12). So of two workers that were given the same job, because a lock in
 //! memory was lost with its leaseholder, one commits. A row that has changed since the search read it is left out, too:
 //! it was locked then or soon after. How they are searched for tells [`super::search`].

@@ -16,7 +16,8 @@
 //!   lies above the snapshot. What changes the row alone hides the row: then it is missing, which only means that somebody has it.
 //! - What is chosen is the newest version under its lock, and is validated by the commit (R12).
 //!
-//! Commits of large transactions are waited for as ever.
+//! Commits of large transactions are waited for as ever. SERIALIZABLE transactions use ordinary
+//! reads instead ([`crate::Txn::pass_over`]).
 
 use std::sync::Arc;
 

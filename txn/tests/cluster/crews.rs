@@ -1031,7 +1031,7 @@ async fn is_free(db: &Arc<Db>, skips: bool) -> bool {
     let mut txn = db.begin(TxnOptions::default());
     if skips {
         let keys = [bytes("t")];
-        return txn.lock_some(&keys, LockStrength::Exclusive, 1, None).await.expect("an answer") == [0];
+        return txn.lock_some(&keys, LockStrength::Exclusive, 1).await.expect("an answer") == [0];
     }
     txn.try_lock(b"t", LockStrength::Exclusive).await.expect("an answer")
 }

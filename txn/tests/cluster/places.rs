@@ -509,7 +509,7 @@ fn a_gateway_that_does_not_know_whose_keys_are_is_refused_by_its_own_leaseholder
         assert!(is_retried(&begin().get(b"k").await));
         assert!(is_retried(&begin().get_for_update(b"k").await));
         assert!(is_retried(&begin().lock_row(b"k", LockStrength::Share).await));
-        assert!(is_retried(&begin().lock_some(&[bytes("k")], LockStrength::Exclusive, 1, None).await));
+        assert!(is_retried(&begin().lock_some(&[bytes("k")], LockStrength::Exclusive, 1).await));
         for searches in [false, true] {
             let (mut txn, scan) = (begin(), Scan { start: bytes("k"), end: bytes("l"), reverse: false });
             txn.pass_over(searches);

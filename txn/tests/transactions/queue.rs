@@ -9,10 +9,15 @@ use cairn_kv::seam::Runtime;
 use cairn_txn::{Db, DbConfig, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
 
 use super::support::{IS_REMOTE, Seeded, Tasks, World};
-use super::{begin, bytes};
+use super::bytes;
 
 const WORKERS: u64 = 5;
 const JOBS: u32 = 40;
+
+/// Begins a transaction at a level whose searches skip commits in flight.
+fn begin(db: &Arc<Db>) -> Txn {
+    db.begin(TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() })
+}
 
 fn row(job: u32) -> String {
     format!("row/{job:04}")
@@ -53,9 +58,9 @@ async fn take(txn: &mut Txn) -> Result<Option<u32>, TxnError> {
         true
     };
     txn.get_many(&keys, &mut see).await?;
-    let searched_at = txn.pass_over(false);
+    txn.pass_over(false);
     let rows: Vec<_> = found.iter().map(|position| keys[*position].clone()).collect();
-    let locked = txn.lock_some(&rows, LockStrength::Exclusive, 1, searched_at).await?;
+    let locked = txn.lock_some(&rows, LockStrength::Exclusive, 1).await?;
     Ok(locked.first().map(|at| jobs[found[*at]]))
 }
 
@@ -135,7 +140,7 @@ struct Known {
 
 async fn work(db: Arc<Db>, known: Arc<Mutex<Known>>, rng: Seeded, runtime: Tasks) {
     while known.lock().unwrap().done.len() < JOBS as usize {
-        let isolation = [Isolation::ReadCommitted, Isolation::Serializable][rng.below(2) as usize];
+        let isolation = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable][rng.below(3) as usize];
         let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
         let (waiting, before) = {
             let mut known = known.lock().unwrap();
@@ -161,7 +166,14 @@ async fn work(db: Arc<Db>, known: Arc<Mutex<Known>>, rng: Seeded, runtime: Tasks
         }
         remove(&mut txn, job).await.expect("it is locked");
         txn.put(bytes(&format!("done/{job:04}")), bytes("")).await.expect("put");
-        let rest = txn.commit_first().await.expect("nobody else can have changed it");
+        let rest = match txn.commit_first().await {
+            // Its search is validated, and other workers have changed the queue.
+            Err(TxnError::Retry { .. }) if isolation == Isolation::Serializable => {
+                txn.rollback().await;
+                continue;
+            }
+            committed => committed.expect("nobody else can have changed it"),
+        };
         known.lock().unwrap().done.push(job);
         match rest {
             Some(rest) if rng.below(3) > 0 => rest.await,
