@@ -28,6 +28,7 @@ pub use closed::FOLLOWER_READ_LAG;
 pub use db::{Db, DbConfig, Faults};
 pub use error::{Cycle, TxnError};
 pub use gateway::progress::Progress;
+pub use gateway::remote::LOCK_CHECK_INTERVAL;
 pub use gateway::rest::Rest;
 pub use gateway::span_reader::SpanReader;
 pub use gateway::turns::Habit;

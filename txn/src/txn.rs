@@ -765,7 +765,18 @@ impl Txn {
 
     /// Fails where its locks are gone. For who takes no step for long, as while loading, and so would not hear that they have not outlived a lease
     /// ([`crate::leaseholder::resume`]). Fails also where this node or the leaseholder is cut off. That is asked a few times a second at most.
+    /// Success means that the locks were held at most [`crate::LOCK_CHECK_INTERVAL`] ago.
     pub async fn keep_locks(&mut self) -> Result<(), TxnError> {
+        self.check_locks(false).await
+    }
+
+    /// Like [`Txn::keep_locks`], but success means that the locks were held when this call began.
+    /// Costs one request to each remote leaseholder.
+    pub async fn verify_locks(&mut self) -> Result<(), TxnError> {
+        self.check_locks(true).await
+    }
+
+    async fn check_locks(&mut self, is_forced: bool) -> Result<(), TxnError> {
         if self.has_lost_locks() {
             return Err(changed_leaseholder());
         }
@@ -781,7 +792,7 @@ impl Txn {
                     let now = asking.db.store().hlc().reading();
                     here.leaseholder.confirm_read(now, &asking.options.cancel).await?;
                 }
-                Participant::There(there) => there.keep_session(&asking, side.locks).await?,
+                Participant::There(there) => there.keep_session(&asking, side.locks, is_forced).await?,
             }
         }
         Ok(())

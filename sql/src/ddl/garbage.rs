@@ -188,6 +188,12 @@ async fn remove(node: &Arc<SqlNode>, gone: &[(Oid, Bytes)]) -> Result<Vec<(Oid, 
             cleared.push((*index, owner.is_some()));
         }
     }
+    let store = node.db().store();
+    if !store.is_alone() && cleared.iter().any(|(_, is_temporary)| *is_temporary) {
+        // The owning session may be alive and still trust its last lock check. The extra quarter
+        // allows for clocks that run at different rates.
+        store.env().runtime.sleep(cairn_txn::LOCK_CHECK_INTERVAL * 5 / 4).await;
+    }
     node.db().clear_spans(&spans).await?;
     for (index, is_temporary) in cleared {
         unlist(&mut txn, index).await?;

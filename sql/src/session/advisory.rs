@@ -104,6 +104,8 @@ impl Advisory {
                 Ok(true)
             }
             Wait::Unlock { shared } => {
+                // The result tells the client that it held the lock up to now.
+                self.confirm().await?;
                 let Some(counts) = self.wanted.by_session.get_mut(&key_of(args)) else { return Ok(false) };
                 let count = &mut counts[usize::from(!shared)];
                 let was_held = *count > 0;
@@ -135,6 +137,7 @@ impl Advisory {
     ) -> Result<bool> {
         let held = self.held.get(&key).copied();
         if held == Some(LockStrength::Exclusive) || held == Some(strength) {
+            self.confirm().await?;
             return Ok(true);
         }
         let keeper = self.keeper.get_or_insert_with(begin);
@@ -167,7 +170,7 @@ impl Advisory {
     /// The same, where the keeper may not have heard of it: it takes no step while the locks are only held.
     async fn confirm(&mut self) -> Result<()> {
         let kept = match &mut self.keeper {
-            Some(keeper) if !self.held.is_empty() => keeper.keep_locks().await,
+            Some(keeper) if !self.held.is_empty() => keeper.verify_locks().await,
             _ => Ok(()),
         };
         self.check()?;

@@ -465,6 +465,7 @@ impl Session {
                 Box::pin(txn.txn.read_ts()).await?;
             }
             self.check_unlocked()?;
+            self.check_temporary_reads(executable).await?;
             self.note_query_taken(compiled, text, began, rows);
             return Ok((Some(tag(plan.kind, rows)), PortalState::Done));
         }
@@ -542,12 +543,15 @@ impl Session {
             }
             let batch = Box::pin(self.next_of_calling(operator, eval, memory)).await;
             self.routines.in_use.truncate(others);
+            self.check_temporary_reads(executable).await?;
             return batch;
         }
         let Some(txn) = self.txn.as_deref_mut() else {
             return Err(super::portal::no_portal(""));
         };
-        operator.next(&mut txn.context(&self.node, eval, memory, &self.cancel)).await
+        let batch = operator.next(&mut txn.context(&self.node, eval, memory, &self.cancel)).await;
+        self.check_temporary_reads(executable).await?;
+        batch
     }
 
     /// The same of one that calls users' routines: they run on this session, which has another transaction in the place of

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cairn_txn::{Txn, TxnOptions};
 
+use super::plan_cache::Executable;
 use super::{Building, Session, SqlNode};
 use crate::catalog::Oid;
 use crate::catalog::store::scan_all;
@@ -75,6 +76,17 @@ impl Session {
             SqlState::ADMIN_SHUTDOWN,
             "terminating connection because its temporary tables were lost with the leaseholder",
         ))
+    }
+
+    /// Fails with 57P01 if temporary tables that `executable` has just read may have been collected.
+    ///
+    /// The collector waits longer than [`cairn_txn::LOCK_CHECK_INTERVAL`] between taking a session's
+    /// tables and clearing them, so rows read before a successful check are complete.
+    pub(super) async fn check_temporary_reads(&mut self, executable: &Executable) -> Result<()> {
+        if self.keeper.is_some() && executable.tables.iter().any(|table| table.is_temporary()) {
+            Box::pin(self.keep_temporary()).await?;
+        }
+        Ok(())
     }
 
     /// A transaction has committed that changed the catalog.

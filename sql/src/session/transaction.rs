@@ -332,7 +332,12 @@ impl Session {
             return Ok(());
         }
         txn.is_ending = true;
+        let has_ddl = !txn.changes.is_empty();
         self.before_commit().await?;
+        if has_ddl && self.keeper.is_some() {
+            // A rewrite or an index build may have read a temporary table that was being collected.
+            Box::pin(self.keep_temporary()).await?;
+        }
         self.check_advisory().await?;
         let Some(mut txn) = self.txn.take() else { return Ok(()) };
         let is_quiet = !self.has_advisory && self.settling.is_none();

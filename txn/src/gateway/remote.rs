@@ -52,8 +52,8 @@ const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
 /// In the place of an announcement that may not have arrived: it differs from any, so that one is made again.
 const UNHEARD: (u64, u64) = (u64::MAX, u64::MAX);
 
-/// For so long a leaseholder is believed that has shown that it has the lease: less than it takes to replace one that is cut off.
-const BELIEVED_FOR: Duration = Duration::from_millis(200);
+/// Maximum age of the confirmation that [`crate::Txn::keep_locks`] relies on.
+pub const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// For so long a node is waited for that has left the last question unanswered: as a rule enough for one that is back.
 const BRIEFLY: Duration = Duration::from_millis(20);
@@ -463,11 +463,12 @@ impl RemoteLeaseholder {
 
     /// Has the leaseholder show that it has the lease, unless it has lately: then this gateway knows of a new one, and whether it was
     /// given up. Not any answer shows that: one that is cut off from its quorum takes announcements and steps, but draws no snapshot.
-    pub async fn confirm(&self, cancel: &CancelToken) -> Result<(), TxnError> {
+    /// With `is_forced` an earlier confirmation does not count.
+    pub async fn confirm(&self, is_forced: bool, cancel: &CancelToken) -> Result<(), TxnError> {
         let nanos = self.store.env().clock.monotonic_nanos();
-        if nanos >= self.believed_until.load(Ordering::SeqCst) {
+        if is_forced || nanos >= self.believed_until.load(Ordering::SeqCst) {
             self.look(None, Body::Draw(Draw {}), None, cancel).await?;
-            self.believed_until.fetch_max(nanos + BELIEVED_FOR.as_nanos() as u64, Ordering::SeqCst);
+            self.believed_until.fetch_max(nanos + LOCK_CHECK_INTERVAL.as_nanos() as u64, Ordering::SeqCst);
         }
         Ok(())
     }

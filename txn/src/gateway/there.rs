@@ -555,9 +555,10 @@ impl There {
         &mut self,
         asking: &Asking<'_>,
         locks: &mut HeldLocks,
+        is_forced: bool,
     ) -> Result<(), TxnError> {
         if self.session.is_open() {
-            self.session.link.confirm(&asking.options.cancel).await?;
+            self.session.link.confirm(is_forced, &asking.options.cancel).await?;
         }
         if self.session.is_behind() {
             self.step(asking, locks, nothing()).await?;
