@@ -1,19 +1,23 @@
 //! Which ranges a table's keys lie in: ALTER … SPLIT AT and MERGE AT, and SHOW RANGES; and who leads them: ALTER RANGE.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::seam::NodeId;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Boundary, RangeId};
-use cairn_txn::{Db, TxnError};
+use cairn_txn::{Db, LockStrength, Txn, TxnError, TxnOptions};
 
 use super::describe::text_column;
 use super::plan_cache::Executable;
-use super::{Format, ResultSink, Session};
+use super::view::View;
+use super::{Format, ResultSink, Session, SqlNode};
 use crate::ast::{Execute, Ident, KeysOf, RelocateLease, SplitAt};
-use crate::catalog::TableDesc;
+use crate::catalog::{Oid, TableDesc};
+use crate::ddl::object_lock;
+use crate::expr::SessionView;
 use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
 use crate::inspect::objects::Objects;
@@ -75,6 +79,36 @@ pub(super) fn may_lie_apart(db: &Db, executable: &Executable) -> bool {
     }
     // Partitions are not among its tables.
     !executable.plan.families.is_empty()
+}
+
+/// Waits for the transactions that have locked a relation against writers, and returns a
+/// transaction that keeps new such locks off `table` until it is dropped.
+///
+/// These locks are held at every shard that existed when they were taken, so a change of the set of
+/// shards voids them, whichever relation they are on. Honours `lock_timeout` and cancellation.
+async fn lock_for_shard_change(view: &View, table: Oid) -> Result<Txn> {
+    let db = view.node.db();
+    let (first, end) = SqlNode::catalog_locks();
+    loop {
+        let mut txn = db.begin(TxnOptions { is_lasting: true, ..view.beside() });
+        let locked = async {
+            for lock in db.all_locks(&view.cancel).await? {
+                if lock.strength >= LockStrength::Share && first <= lock.key && lock.key < end {
+                    // One at a time, so that this wait cannot be part of a deadlock.
+                    txn.lock(&lock.key, LockStrength::RowExclusive).await?;
+                    txn.unlock(&lock.key, None).await?;
+                }
+            }
+            txn.lock(&object_lock(table), LockStrength::RowExclusive).await
+        }
+        .await;
+        match locked {
+            Ok(()) => return Ok(txn),
+            // A lease has moved.
+            Err(TxnError::Retry { .. }) => db.store().env().runtime.sleep(Duration::from_millis(10)).await,
+            Err(error) => return Err(error.into()),
+        }
+    }
 }
 
 impl Session {
@@ -154,7 +188,16 @@ impl Session {
         }
         // No rollback undoes what follows: a commit behind it would call canceled what is done.
         self.commit().await?;
+        let known = self.node.db().store().known();
+        let is_shard_bound = |key: &Bytes| {
+            known.before(key).map(|range| range.captain()) != known.find(key).map(|range| range.captain())
+        };
+        let changes_shards = split.apart || split.merges && keys.iter().any(is_shard_bound);
         for key in &keys {
+            let _table_lock = match changes_shards {
+                true => Some(Box::pin(lock_for_shard_change(&view, table.id)).await?),
+                false => None,
+            };
             if self.cancel.is_canceled() {
                 return Err(TxnError::Canceled.into());
             }
