@@ -18,6 +18,7 @@ pub mod garbage;
 pub mod gateway;
 pub mod leaseholder;
 mod merge;
+pub mod sequence;
 mod sizing;
 pub mod strength;
 mod survey;

@@ -305,7 +305,7 @@ impl Txn {
 }
 
 /// Has participants refresh what was read at each. All at once: a snapshot moves for each further crew that is read at.
-pub(crate) async fn refresh_all<const N: usize>(
+async fn refresh_all<const N: usize>(
     asking: &Asking<'_>,
     all: Vec<(&mut Participant, [&mut ReadSet; N])>,
     span: (Timestamp, Timestamp),

@@ -12,6 +12,7 @@
 //! - [`record`], [`recovery`]: records of transactions with intents, and what a restart makes of them
 //! - [`serve`], [`session`]: requests of other nodes' gateways; [`expel`]: those that have died in others' way
 //! - [`search`]: reads that look for rows which nobody has locked
+//! - [`sequences`]: the counters of sequences
 //! - [`load`]: filling spans that nobody reads yet
 //! - [`tenure`], [`resume`]: from when to when all of this holds, and what outlives it
 //! - [`watched`], [`followed`]: commits that gateways want to know of
@@ -49,6 +50,7 @@ pub mod release;
 pub mod resolve;
 pub mod resume;
 pub mod search;
+pub mod sequences;
 pub mod serve;
 pub mod session;
 pub mod slot;
@@ -81,6 +83,7 @@ use self::latch::{LatchSet, Latches};
 use self::live::LiveTxns;
 use self::lock_table::{LockTable, Owner};
 use self::prepared::AllPrepared;
+use self::sequences::Sequences;
 use self::session::Gateways;
 use self::slot::Slots;
 use self::timestamp_cache::TimestampCache;
@@ -159,6 +162,8 @@ pub struct Leaseholder {
     pub sweeps: Mutex<Sweeps>,
     /// Other nodes' gateways, and the sessions of their transactions.
     pub gateways: Gateways,
+    /// Counters of sequences.
+    sequences: Sequences,
     next_owner: AtomicU64,
 }
 
@@ -219,6 +224,7 @@ impl Leaseholder {
             last_commit: AtomicU64::new(floor.0),
             sweeps: Mutex::default(),
             gateways: Gateways::default(),
+            sequences: Sequences::new(store.env().clock.monotonic_nanos()),
             next_owner: AtomicU64::new(1),
             slots,
             store,

@@ -31,6 +31,7 @@ use crate::gateway::held_locks::{HeldLocks, Released, Seen};
 use crate::gateway::open_sessions::leaves_session;
 use crate::gateway::read_set::ReadSet;
 use crate::gateway::remote::clock_too_far_ahead;
+use crate::sequence::SequenceResponses;
 use crate::strength::Strengths;
 use crate::wire::convert::{add_reads, block_rows, intervals, key_writes, malformed};
 use crate::wire::{
@@ -216,6 +217,10 @@ impl Leaseholder {
                 return self.heed(gateway.node, &warn, &never).await.map(|drawn| Outcome::Drawn(drawn.0));
             }
             Body::Follow(known) => return self.serve_follow(known.into()).await.map(Outcome::Followed),
+            Body::Sequences(batch) => {
+                let responses = self.serve_sequences(&batch.requests, &never).await?;
+                return Ok(Outcome::Sequences(SequenceResponses { responses }));
+            }
             Body::AskLocks(_) => return Ok(Outcome::Locks(self.locks.list().into())),
             Body::Merge(merge) => return self.merge(&merge.key).await.map(|()| DONE),
             Body::FindCommit(find) if find.lease >= self.lease.sequence => {

@@ -407,7 +407,7 @@ fn is_brief(request: &Request) -> bool {
         Some(Body::Prepare(prepare)) => are_points(&prepare.commit.reads),
         Some(Body::Stage(stage)) => are_points(&stage.reads),
         Some(Body::Lock(_) | Body::Points(_) | Body::Draw(_) | Body::DrawOver(_)) => true,
-        Some(Body::Decide(_) | Body::End(_) | Body::Announce(_)) => true,
+        Some(Body::Decide(_) | Body::End(_) | Body::Announce(_) | Body::Sequences(_)) => true,
         Some(Body::Conclude(_) | Body::AskOutcome(_) | Body::Tell(_)) => true,
         _ => false,
     }

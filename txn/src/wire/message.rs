@@ -7,6 +7,8 @@ use cairn_kv::effects::Load;
 use cairn_kv::mvcc::ProvisionalValue;
 use cairn_raft::command::RangeDescriptor;
 
+use crate::sequence::{SequenceRequests, SequenceResponses};
+
 /// A node's gateway, from its start to its end.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ::prost::Message)]
 pub struct Gateway {
@@ -54,7 +56,7 @@ pub struct Request {
     /// What is asked for.
     #[prost(
         oneof = "Body",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 50, 51, 55, 60, 61, 70, 71, 72"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 50, 51, 55, 60, 61, 70, 71, 72, 80"
     )]
     pub body: Option<Body>,
 }
@@ -190,6 +192,9 @@ pub enum Body {
     /// All locks that there are.
     #[prost(message, tag = "36")]
     AskLocks(Draw),
+    /// Operations on the counters of sequences.
+    #[prost(message, tag = "80")]
+    Sequences(SequenceRequests),
     /// A range is split.
     #[prost(message, tag = "37")]
     Split(SplitAt),
@@ -945,7 +950,7 @@ pub struct Answer {
     /// How it went.
     #[prost(
         oneof = "Outcome",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 61, 70, 72, 77"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 40, 60, 61, 70, 72, 77, 80"
     )]
     pub outcome: Option<Outcome>,
 }
@@ -1025,6 +1030,9 @@ pub enum Outcome {
     /// The answer to an announcement.
     #[prost(message, tag = "77")]
     TakenUp(TakenUp),
+    /// The results of operations on sequences.
+    #[prost(message, tag = "80")]
+    Sequences(SequenceResponses),
 }
 
 /// Nothing to tell.
