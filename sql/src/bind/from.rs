@@ -289,8 +289,9 @@ impl Binder<'_> {
     fn as_view(&self, sequence: &TableDesc) -> Arc<TableDesc> {
         let (schema, name) = (self.catalog.schema_name(sequence.schema), &sequence.name);
         let query = format!(
-            "SELECT COALESCE(last_value, start_value), 0::int8, last_value IS NOT NULL FROM pg_catalog.pg_sequences \
-             WHERE schemaname = {}::name AND sequencename = {}::name",
+            "SELECT pg_catalog.cairn_sequence_position('{}'), 0::int8, last_value IS NOT NULL \
+             FROM pg_catalog.pg_sequences WHERE schemaname = {}::name AND sequencename = {}::name",
+            sequence.id,
             quote_literal(&schema),
             quote_literal(name)
         );

@@ -1,10 +1,12 @@
 //! Counters that hand out numbers in blocks, so that concurrent takers share neither a key nor a
-//! commit: OIDs, hidden row ids, sequences. A block is taken by a small transaction of its own;
+//! commit: OIDs and hidden row ids. A block is taken by a small transaction of its own;
 //! a crash loses what is left of it.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_txn::{Db, TxnOptions};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -20,7 +22,6 @@ pub async fn update_key<T: Send>(
     key: &Bytes,
     change: &mut (dyn FnMut(Option<&[u8]>) -> Result<(Bytes, T)> + Send),
 ) -> Result<T> {
-    const ATTEMPTS: u32 = 30;
     let mut attempt = 0;
     loop {
         let mut txn = db.begin(options.clone());
@@ -33,20 +34,24 @@ pub async fn update_key<T: Send>(
             Ok::<T, SqlError>(result)
         }
         .await;
+        txn.rollback().await;
         match outcome {
-            // Where the catalog is stale, the caller has something else to update.
-            Err(e) if e.fields().retryable && !e.fields().stale && attempt < ATTEMPTS => {
-                txn.rollback().await;
-                attempt += 1;
-                db.store().env().runtime.sleep(Duration::from_millis(attempt as u64)).await;
-            }
-            Err(e) => {
-                txn.rollback().await;
-                return Err(e);
-            }
+            Err(error) => retry_after(db, error, &mut attempt).await?,
             done => return done,
         }
     }
+}
+
+/// Backs off before another attempt at a small transaction, or returns `error` if that cannot help.
+pub(super) async fn retry_after(db: &Db, error: SqlError, attempt: &mut u64) -> Result<()> {
+    const MAX_ATTEMPTS: u64 = 30;
+    // If the catalog is stale, the caller has another key to update.
+    if !error.fields().retryable || error.fields().stale || *attempt == MAX_ATTEMPTS {
+        return Err(error);
+    }
+    *attempt += 1;
+    db.store().env().runtime.sleep(Duration::from_millis(*attempt)).await;
+    Ok(())
 }
 
 /// A counter over a stored number.
@@ -57,12 +62,18 @@ pub struct Counter {
     /// Numbers that are ours: from, up to but not including.
     range: Mutex<(u64, u64)>,
     refill: tokio::sync::Mutex<()>,
+    allocated_at: AtomicU64,
 }
 
 impl Counter {
     /// A counter stored at `key` that begins at `first` and takes `block` numbers at a time.
     pub fn new(key: Bytes, first: u64, block: u64) -> Counter {
-        Counter { key, first, block, range: Mutex::new((0, 0)), refill: tokio::sync::Mutex::new(()) }
+        Counter { key, first, block, range: Mutex::new((0, 0)), refill: tokio::sync::Mutex::new(()), allocated_at: AtomicU64::new(0) }
+    }
+
+    /// Returns a timestamp at which the stored number covers all numbers taken on this node.
+    pub fn allocated_at(&self) -> Timestamp {
+        Timestamp(self.allocated_at.load(Ordering::SeqCst))
     }
 
     /// Takes `n` consecutive numbers if they are at hand.
@@ -96,6 +107,8 @@ impl Counter {
                 Ok((Bytes::copy_from_slice(&end.to_le_bytes()), (next, end)))
             })
             .await?;
+            // This node's clock has passed the commit.
+            self.allocated_at.store(db.store().hlc().last().0, Ordering::SeqCst);
             *self.range.lock() = (from, to);
         }
     }

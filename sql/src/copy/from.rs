@@ -10,13 +10,13 @@ use super::binary::Rows;
 use super::fields::{Fields, Lines};
 use super::{Options, chosen};
 use crate::batch::Batch;
-use crate::catalog::{Oid, TableDesc};
+use crate::catalog::TableDesc;
 use crate::ddl::builder::Filling;
 use crate::exec::bulk::{self, Bulks};
 use crate::exec::references::{Events, Links};
 use crate::exec::writer::{TableWriter, WriteState};
 use crate::exec::{Context, Memory, Operator};
-use crate::expr::{EvalContext, Program, Scalar};
+use crate::expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
 use crate::plan::Rules;
 use crate::session::{Event, SqlNode};
 use crate::types::binary::utf8;
@@ -24,8 +24,15 @@ use crate::types::encoding::Way;
 use crate::types::{Datum, TextContext, parse_text, read_binary};
 use crate::{Result, SqlError, SqlState};
 
-/// Row ids and sequence values reserved at a time.
+/// Row ids reserved at a time.
 const RESERVE: u64 = 1024;
+
+/// Bounds of the number of rows for which sequence values are reserved at a time.
+const MIN_SEQUENCE_BATCH: u64 = 32;
+const MAX_SEQUENCE_BATCH: u64 = 65_536;
+
+/// How often the defaults of one row may find their sequence values taken.
+const MAX_DEFAULT_RETRIES: u32 = 10;
 
 /// A COPY FROM under way.
 pub struct CopyIn {
@@ -50,7 +57,7 @@ pub struct CopyIn {
     filter: Option<Program>,
     /// By field: it is never NULL by what it says, and also where that is quoted.
     forced: Vec<[bool; 2]>,
-    sequences: Vec<Oid>,
+    sequences: Vec<SequenceRef>,
     lines: Lines,
     fields: Fields,
     /// Rows of the binary format, which has no lines.
@@ -61,8 +68,6 @@ pub struct CopyIn {
     row_ids: std::ops::Range<u64>,
     /// That of the row at hand, if it needs one.
     row_id: u64,
-    /// Rows for which sequence values are still at hand.
-    reserved: u64,
     eval: EvalContext,
     memory: Memory,
     isolation: Isolation,
@@ -86,7 +91,7 @@ impl CopyIn {
     ) -> Result<CopyIn> {
         let mut sequences = Vec::new();
         for scalar in defaults.iter().map(|(_, value)| value).chain(filter) {
-            crate::exec::collect_sequences(scalar, &mut sequences);
+            collect_sequences(scalar, &mut sequences);
         }
         let compiled = |values: &[(usize, Scalar)]| -> Result<Vec<(usize, Program)>> {
             values.iter().map(|(column, scalar)| Ok((*column, Program::compile(scalar)?))).collect()
@@ -133,7 +138,6 @@ impl CopyIn {
             bulk: Bulks::default(),
             row_ids: 0..0,
             row_id: 0,
-            reserved: 0,
             eval,
             memory,
             isolation,
@@ -222,7 +226,9 @@ impl CopyIn {
             return cx.memory.take(self.state.memory());
         }
         self.state.part_is_through(&self.writer, &[Event::Insert]);
-        self.state.finish(cx, self.links.as_ref()).await
+        self.state.finish(cx, self.links.as_ref()).await?;
+        self.eval.session.release_sequences().await;
+        Ok(())
     }
 
     async fn insert_calling(&mut self, cx: &mut Context<'_>, row: &mut Vec<Datum>) -> Result<bool> {
@@ -258,6 +264,7 @@ impl CopyIn {
     /// The data is complete.
     pub async fn finish(&mut self, node: &Arc<SqlNode>, txn: &mut Txn) -> Result<()> {
         self.run(node, txn, true).await?;
+        self.eval.session.release_sequences().await;
         self.write_bulk(txn).await?;
         self.bulk.settle().await?;
         let Some(links) = self.links.clone() else { return Ok(()) };
@@ -452,17 +459,32 @@ impl CopyIn {
         }
     }
 
+    /// Reserves sequence values for as many rows as have been read: the total is unknown, and
+    /// doubling keeps both the number of requests and the surplus small.
+    async fn reserve_sequences(&mut self) -> Result<()> {
+        let rows = self.number().clamp(MIN_SEQUENCE_BATCH, MAX_SEQUENCE_BATCH);
+        self.eval.reserve_sequences(&self.sequences, rows).await
+    }
+
     /// Defaults and row id.
     async fn fill(&mut self, node: &Arc<SqlNode>) -> Result<()> {
-        if !self.sequences.is_empty() {
-            if self.reserved == 0 {
-                Box::pin(crate::exec::reserve(node, &self.eval, &self.sequences, 32)).await?;
-                self.reserved = 32;
-            }
-            self.reserved -= 1;
+        if !self.sequences.is_empty() && !self.eval.missing_values(&self.sequences, 1).is_empty() {
+            Box::pin(self.reserve_sequences()).await?;
         }
-        for (column, program) in &self.defaults {
-            self.row[*column] = program.eval_row(&self.eval, &[])?;
+        let (mut done, mut retries) = (0, 0);
+        while let Some((column, program)) = self.defaults.get(done) {
+            match program.eval_row(&self.eval, &[]) {
+                // On the leaseholder's node other sessions share the logged values, and COPY
+                // cannot restart.
+                Err(error) if error.fields().retryable && retries < MAX_DEFAULT_RETRIES => {
+retries += 1;
+                    Box::pin(self.reserve_sequences()).await?;
+                }
+                value => {
+                    self.row[*column] = value?;
+                    done += 1;
+                }
+            }
         }
         if self.writer.takes_ids() {
             if self.row_ids.is_empty() {

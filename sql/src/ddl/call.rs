@@ -11,12 +11,13 @@ use crate::{Result, SqlError};
 impl Ddl<'_> {
     /// The value of an expression that may call users' functions.
     pub(super) async fn evaluate(&mut self, program: &Program, row: &[Datum]) -> Result<Datum> {
-        if !program.calls_routines() {
+        if !program.calls_routines() && program.sequences().is_empty() {
             return program.eval_row(self.eval, row);
         }
         let course = Arc::new(Course::default());
         let eval = EvalContext { course: Some(course.clone()), ..self.eval.clone() };
         loop {
+            eval.reserve_sequences(program.sequences(), 1).await?;
             course.begin();
             let value = program.eval_row(&eval, row);
             match course.wanted() {

@@ -279,9 +279,6 @@ impl Ddl<'_> {
         for index in &table.indexes {
             self.drop_index_data(index.id).await?;
         }
-        if let Some(sequence) = &table.sequence {
-            self.node.sequences.forget(sequence);
-        }
         Ok(())
     }
 

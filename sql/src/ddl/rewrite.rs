@@ -1,14 +1,18 @@
 //! Writing a table's rows anew, where a change gives them another key or other values.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::vec::IntoIter;
+
+use cairn_txn::sequence::Operation;
 
 use super::Ddl;
 use super::field::Reshape;
 use crate::Result;
 use crate::batch::{Batch, Column};
-use crate::catalog::{Oid, TableDesc};
-use crate::exec::{collect_sequences, reserve};
-use crate::expr::{Program, Scalar};
+use crate::catalog::TableDesc;
+use crate::catalog::sequence::exhausted;
+use crate::expr::{Program, Scalar, SequenceRef, collect_sequences};
 use crate::types::{Datum, TypeKind};
 
 /// Values that columns get in every row, by position in the new table.
@@ -19,7 +23,7 @@ pub(super) struct NewValues {
     /// In this order, once the row has all others.
     added: Vec<(usize, Added)>,
     /// Sequences that the expressions draw from.
-    sequences: Vec<Oid>,
+    sequences: Vec<SequenceRef>,
     /// Rows get new hidden ids, in the order of the index at this position.
     pub order: Option<usize>,
 }
@@ -80,7 +84,8 @@ impl NewValues {
         (old, read, before): (&TableDesc, &[usize], &Batch),
         (new, needed, made): (&TableDesc, &[usize], &Batch),
     ) -> Result<Batch> {
-        reserve(ddl.node, ddl.eval, &self.sequences, made.rows as u64).await?;
+        ddl.eval.reserve_sequences(&self.sequences, made.rows as u64).await?;
+        let mut drawn = self.take_values(ddl, made.rows as u64).await?;
         let kinds = needed.iter().map(|column| new.columns[*column].ty.kind);
         let mut columns: Vec<Column> = kinds.map(|kind| Column::new(kind, made.rows)).collect();
         let is_converted = |column: usize| self.converted.iter().any(|(other, _)| *other == column);
@@ -97,28 +102,36 @@ impl NewValues {
                     Converted::Reshaped(ty, reshape) => reshape.value(*ty, &was[*column]),
                 };
             }
-            self.add(ddl, &mut row).await?;
+            self.add(ddl, &mut row, &mut drawn).await?;
             needed.iter().zip(&mut columns).for_each(|(column, values)| values.push(&row[*column]));
         }
         Ok(Batch::new(columns.into_iter().map(Arc::new).collect(), made.rows))
     }
 
+    /// Takes `rows` values from each new sequence and returns them by column.
+    async fn take_values(&self, ddl: &mut Ddl<'_>, rows: u64) -> Result<BTreeMap<usize, IntoIter<i64>>> {
+        let (node, options, mut drawn) = (ddl.node, ddl.eval.session.beside(), BTreeMap::new());
+        for (column, added) in &self.added {
+            let Added::Drawn(table, _) = added else { continue };
+            let described = table.sequence.as_ref().expect("it is one");
+            let sequence = described.counter();
+            let (mut block, _) = node.sequences.allocate(node.db(), &options, &sequence, Operation::Take(rows)).await?;
+            if block.count < rows {
+                return Err(exhausted(&table.name, described));
+            }
+            let values: Vec<i64> = std::iter::from_fn(|| block.pop(&sequence)).collect();
+            drawn.insert(*column, values.into_iter());
+        }
+        Ok(drawn)
+    }
+
     /// Puts those into a new row that are made of it.
-    async fn add(&self, ddl: &mut Ddl<'_>, row: &mut [Datum]) -> Result<()> {
-        let (node, eval) = (ddl.node, ddl.eval);
+    async fn add(&self, ddl: &mut Ddl<'_>, row: &mut [Datum], drawn: &mut BTreeMap<usize, IntoIter<i64>>) -> Result<()> {
         for (column, added) in &self.added {
             row[*column] = match added {
                 Added::Computed(program) => ddl.evaluate(program, row).await?,
-                Added::Drawn(table, ty) => {
-                    let sequence = table.sequence.as_ref().expect("it is one");
-                    let value = loop {
-                        match node.sequences.try_next(sequence) {
-                            Some(value) => break value,
-                            None => {
-                                node.sequences.reserve(node.db(), &eval.session.beside(), table, 1).await?
-                            }
-                        }
-                    };
+                Added::Drawn(_, ty) => {
+                    let value = drawn.get_mut(column).and_then(Iterator::next).expect("one for each row");
                     // The sequence is of the same type.
                     match *ty {
                         TypeKind::Int2 => Datum::Int2(value as i16),

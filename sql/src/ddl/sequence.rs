@@ -6,7 +6,7 @@ use super::column::column_position;
 use super::identity::linked;
 use super::{Ddl, exists, not_a};
 use crate::ast::{AlterSequence, CreateSequence, Ident, ObjectName, SequenceChange, SequenceOptions};
-use crate::catalog::sequence::{SequenceState, limits};
+use crate::catalog::sequence::{SequenceState, limits, set_position};
 use crate::catalog::{Oid, RelationKind, SequenceDesc, TableDesc};
 use crate::types::{Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
@@ -130,10 +130,11 @@ impl Ddl<'_> {
         old: &SequenceDesc,
         restart: Option<i64>,
     ) -> Result<()> {
-        let (stands_at, leaving) = self.node.sequences.leave(self.txn, old).await?;
+        self.eval.session.release_sequences().await;
+        let (stands_at, leaving) = self.node.sequences.leave(self.node.db(), self.txn, old).await?;
         self.changes.leaving.push(leaving);
         let state = restart.map_or(stands_at, SequenceState::next_is);
-        let value = state.value();
+        let value = state.value;
         if value < new.min {
             let message = format!("RESTART value ({value}) cannot be less than MINVALUE ({})", new.min);
             return Err(invalid(message));
@@ -146,7 +147,7 @@ impl Ddl<'_> {
         // Nobody sees it before this transaction commits. Without a stored state a sequence is at its start.
         if state != SequenceState::next_is(new.start) {
             let options = self.eval.session.beside();
-            self.node.sequences.set(self.node.db(), &options, new.state, state).await?;
+            set_position(self.node.db(), &options, &new.counter(), state).await?;
         }
         Ok(())
     }

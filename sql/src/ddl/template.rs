@@ -13,6 +13,7 @@ use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
 use super::Ddl;
 use super::builder::CHUNK_BYTES;
 use super::dependents::roles_in;
+use crate::catalog::sequence::copy_position;
 use crate::catalog::codec::Renumbering;
 use crate::catalog::namespace::public;
 use crate::catalog::{Catalog, Oid, RelationKind, TableDesc, TypeForm, store};
@@ -81,7 +82,7 @@ impl Ddl<'_> {
                 indexes.insert(to.id, Source { index: from.id, rows });
             }
             if let Some((from, to)) = object.sequence.as_ref().zip(copy.sequence.as_ref()) {
-                self.node.sequences.copy((&mut *reader, from), (&mut *self.txn, to)).await?;
+                copy_position(self.node.db(), (&mut *reader, from), (&mut *self.txn, to)).await?;
             }
             roles.extend(roles_in(&copy));
             // What it needs is as new as itself, and known to nobody else.

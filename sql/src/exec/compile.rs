@@ -34,8 +34,8 @@ use super::writer::TableWriter;
 use super::{Plan, PlanRef};
 use crate::Result;
 use crate::ast::{LockWait, RowLock};
-use crate::catalog::{Oid, TableDesc};
-use crate::expr::{Program, Scalar};
+use crate::catalog::TableDesc;
+use crate::expr::{Program, Scalar, SequenceRef, collect_sequences};
 use crate::func::Body;
 use crate::plan::Rules;
 use crate::plan::family::tells_table;
@@ -69,20 +69,7 @@ pub fn compile_subquery(branch: &Branch<Node>) -> Result<Subquery> {
     compiler.subquery(&branch.subplan, &branch.slots, &branch.kind)
 }
 
-/// The OIDs of the sequences that an expression's `nextval` calls name, where they are constants.
-pub fn collect_sequences(scalar: &Scalar, out: &mut Vec<Oid>) {
-    if let Scalar::Call { function, args, .. } = scalar
-        && function.name == "nextval"
-        && let Some(Datum::Oid(sequence)) = args.first().and_then(crate::expr::program::fold)
-    {
-        out.push(sequence);
-    }
-    for child in scalar.children() {
-        collect_sequences(child, out);
-    }
-}
-
-fn sequences<'a>(scalars: impl IntoIterator<Item = &'a Scalar>) -> Vec<Oid> {
+fn sequences<'a>(scalars: impl IntoIterator<Item = &'a Scalar>) -> Vec<SequenceRef> {
     let mut out = Vec::new();
     scalars.into_iter().for_each(|s| collect_sequences(s, &mut out));
     out
@@ -287,7 +274,7 @@ struct Compiler<'a> {
 
 impl Compiler<'_> {
     /// The input of an operator that draws from some sequences.
-    fn below_drawing(&mut self, input: &Node, sequences: &[Oid]) -> Result<PlanRef> {
+    fn below_drawing(&mut self, input: &Node, sequences: &[SequenceRef]) -> Result<PlanRef> {
         self.drawing |= !sequences.is_empty();
         self.node(input)
     }
@@ -321,7 +308,7 @@ impl Compiler<'_> {
             Op::Values { rows } => Arc::new(ValuesPlan {
                 rows: rows.iter().map(Program::compile_all).collect::<Result<_>>()?,
                 kinds: kinds.clone(),
-                sequences: sequences(rows.iter().flatten()).into(),
+                sequences: rows.chunks(crate::batch::BATCH_ROWS).map(|rows| sequences(rows.iter().flatten())).collect(),
             }),
             Op::TableScan { table, access, columns, filter, limit } => {
                 let access = AccessPlan::new(access)?;
@@ -411,7 +398,6 @@ impl Compiler<'_> {
                     .collect::<Result<_>>()?,
                 one_by_one: value.is_volatile() && value.calls_routines(),
                 value: Program::compile(value)?,
-                sequences: sequences([value]),
             })),
             Op::LateralJoin { kind, left, right, slots: s, on } => Arc::new(Arc::new(LateralPlan {
                 kind: *kind,

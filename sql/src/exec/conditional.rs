@@ -10,7 +10,6 @@ use super::scan::read_row;
 use super::{Context, Meters, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::{Batch, Column};
-use crate::catalog::Oid;
 use crate::expr::Program;
 use crate::expr::course::{Course, Wanted};
 use crate::types::Datum;
@@ -25,8 +24,6 @@ pub struct ConditionalPlan {
     pub one_by_one: bool,
     /// The expression.
     pub value: Program,
-    /// Its `nextval` calls.
-    pub sequences: Vec<Oid>,
 }
 
 struct Conditional {
@@ -58,6 +55,7 @@ pub async fn evaluate(
 ) -> Result<Datum> {
     let course = Arc::new(Course::default());
     loop {
+        cx.eval.reserve_sequences(expression.sequences(), 1).await?;
         course.begin();
         // Subqueries may have expressions of this kind themselves.
         cx.eval.course = Some(course.clone());
@@ -82,7 +80,6 @@ impl Operator for Conditional {
             let Conditional { plan, meters, once, .. } = self;
             for i in 0..batch.rows {
                 read_row(&batch, i, &mut row);
-                super::reserve_sequences(cx, &plan.sequences, 1).await?;
                 let value = evaluate(&plan.value, &plan.subqueries, once, &row, meters, cx).await?;
                 column.push(&value);
             }

@@ -107,7 +107,7 @@ impl Context<'_> {
 
     /// The value of an expression that may call routines.
     pub async fn evaluate(&mut self, program: &Program, row: &[Datum]) -> Result<Datum> {
-        match program.calls_routines() {
+        match program.calls_routines() || !program.sequences().is_empty() {
             false => program.eval_row(self.eval, row),
             true => Box::pin(self.evaluate_calling(program, row)).await,
         }
@@ -116,6 +116,8 @@ impl Context<'_> {
     async fn evaluate_calling(&mut self, program: &Program, row: &[Datum]) -> Result<Datum> {
         let course = Arc::new(Course::default());
         loop {
+            // A routine may have used the values that were reserved for the batch.
+            self.eval.reserve_sequences(program.sequences(), 1).await?;
             course.begin();
             let outer = self.eval.course.replace(course.clone());
             let value = program.eval_row(self.eval, row);

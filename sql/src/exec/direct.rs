@@ -12,8 +12,8 @@ use super::limit::count_rows;
 use super::modify::{Assignments, assign, assigned};
 use super::references::Links;
 use super::writer::{TableWriter, WriteState};
-use crate::catalog::{Oid, TableDesc};
-use crate::expr::{Program, Scalar};
+use crate::catalog::TableDesc;
+use crate::expr::{Program, Scalar, SequenceRef, collect_sequences};
 use crate::plan::physical::{Node, Op};
 use crate::plan::{Direct, Moment, QueryPlan, Rules};
 use crate::storage::entry::TableLayout;
@@ -81,7 +81,7 @@ pub struct InsertRow {
     source: Vec<Program>,
     values: Vec<Program>,
     returning: Option<Vec<Program>>,
-    sequences: Vec<Oid>,
+    sequences: Vec<SequenceRef>,
 }
 
 /// Decodes wanted columns of one row into data.
@@ -264,7 +264,7 @@ impl DirectPlan {
         let [source] = rows.as_slice() else { return Ok(None) };
         let mut sequences = Vec::new();
         for scalar in source.iter().chain(values).chain(returning.iter().flatten()) {
-            super::compile::collect_sequences(scalar, &mut sequences);
+            collect_sequences(scalar, &mut sequences);
         }
         Ok(Some(DirectPlan::Insert(InsertRow {
             writer: TableWriter::of_statement(table.clone(), rules)?,
@@ -442,7 +442,7 @@ impl InsertRow {
         output: &mut (dyn FnMut(&[Datum]) + Send),
     ) -> Result<u64> {
         let Scratch { row, out, .. } = scratch;
-        super::reserve_sequences(cx, &self.sequences, 1).await?;
+        cx.eval.reserve_sequences(&self.sequences, 1).await?;
         evaluate(&self.source, cx, &[], out)?;
         evaluate(&self.values, cx, out, row)?;
         if row.len() != self.writer.table.columns.len() {

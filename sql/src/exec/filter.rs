@@ -8,7 +8,7 @@ use super::wanted::Wanted;
 use super::{Context, Meters, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::Batch;
-use crate::expr::Program;
+use crate::expr::{Program, SequenceRef};
 
 /// Keeps rows whose predicate is true.
 pub struct FilterPlan {
@@ -57,7 +57,7 @@ pub struct ProjectPlan {
     /// One for each output column.
     pub exprs: Arc<[Program]>,
     /// `nextval` calls for each row.
-    pub sequences: Arc<[crate::catalog::Oid]>,
+    pub sequences: Arc<[SequenceRef]>,
     /// Each row goes all the way up before the next one is computed: others above draw from sequences,
     /// too, and whose turn it is shows in the values.
     pub one_by_one: bool,
@@ -66,7 +66,7 @@ pub struct ProjectPlan {
 struct Project {
     input: Box<dyn Operator>,
     exprs: Arc<[Program]>,
-    sequences: Arc<[crate::catalog::Oid]>,
+    sequences: Arc<[SequenceRef]>,
     one_by_one: bool,
     /// The batch at work and its next row, where rows go one by one.
     rest: Option<(Batch, usize)>,
@@ -101,7 +101,7 @@ impl Operator for Project {
                 }
                 batch = super::limit::slice(batch, from, from + 1);
             }
-            super::reserve_sequences(cx, &self.sequences, batch.len() as u64).await?;
+            cx.eval.reserve_sequences(&self.sequences, batch.len() as u64).await?;
             project(&self.exprs, cx, &batch).map(Some)
         })
     }

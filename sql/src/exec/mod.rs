@@ -60,12 +60,9 @@ use parking_lot::Mutex;
 
 use crate::Result;
 use crate::batch::Batch;
-use crate::catalog::Oid;
-use crate::expr::EvalContext;
-use crate::session::SqlNode;
 use crate::types::TypeKind;
 
-pub use compile::{children, collect_sequences, compile};
+pub use compile::{children, compile};
 pub use context::{Context, Memory};
 pub use partitions::chosen;
 use wanted::Wanted;
@@ -175,25 +172,4 @@ impl Operator for Metered {
     fn narrow(&mut self, wanted: &Wanted) {
         self.operator.narrow(wanted);
     }
-}
-
-async fn reserve_sequences(cx: &Context<'_>, sequences: &[Oid], rows: u64) -> Result<()> {
-    if sequences.is_empty() { Ok(()) } else { Box::pin(reserve(cx.node, cx.eval, sequences, rows)).await }
-}
-
-/// Sees to it that each of `sequences` has a value for every one of `rows` rows at hand, since
-/// evaluation does not wait.
-pub async fn reserve(node: &Arc<SqlNode>, eval: &EvalContext, sequences: &[Oid], rows: u64) -> Result<()> {
-    let options = eval.session.beside();
-    for (i, sequence) in sequences.iter().enumerate() {
-        if sequences[..i].contains(sequence) {
-            continue;
-        }
-        let calls = sequences[i..].iter().filter(|s| *s == sequence).count() as u64;
-        let source = eval.session.catalog();
-        if let Some(table) = source.and_then(|catalog| catalog.relation(*sequence)) {
-            node.sequences.reserve(node.db(), &options, &table, calls * rows).await?;
-        }
-    }
-    Ok(())
 }

@@ -17,8 +17,7 @@ use super::triggers::{check_unmodified, modified};
 use super::writer::{TableWriter, WriteState, Writes};
 use super::{Meters, Operator, Plan, PlanRef};
 use crate::batch::{Batch, Column};
-use crate::catalog::Oid;
-use crate::expr::Program;
+use crate::expr::{Program, SequenceRef};
 use crate::plan::Moment;
 use crate::session::Event;
 use crate::storage::key::PREFIX_LEN;
@@ -46,7 +45,7 @@ pub struct InsertPlan {
     /// Whether the source reads the table.
     pub reads_own_table: bool,
     /// `nextval` calls for each row.
-    pub sequences: Vec<Oid>,
+    pub sequences: Vec<SequenceRef>,
 }
 
 /// ON CONFLICT.
@@ -78,7 +77,7 @@ pub struct UpdatePlan {
     /// RETURNING, over the new row ++ further columns.
     pub returning: Option<Vec<Program>>,
     /// `nextval` calls for each row.
-    pub sequences: Vec<Oid>,
+    pub sequences: Vec<SequenceRef>,
 }
 
 /// A DELETE.
@@ -108,7 +107,7 @@ pub struct MergePlan {
     /// What triggers take the statement for.
     pub events: &'static [Event],
     /// `nextval` calls for each row.
-    pub sequences: Vec<Oid>,
+    pub sequences: Vec<SequenceRef>,
 }
 
 /// A WHEN of MERGE.
@@ -436,7 +435,7 @@ async fn insert(
     cx: &mut Context<'_>,
     batch: &Batch,
 ) -> Result<Batch> {
-    super::reserve_sequences(cx, &plan.sequences, batch.rows as u64).await?;
+    cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
     // Functions see the rows before theirs.
     let calls = plan.values.iter().any(Program::calls_routines);
     let columns = if calls { Vec::new() } else { cx.evaluate_all(&plan.values, batch).await? };
@@ -686,7 +685,7 @@ async fn update(
     cx: &mut Context<'_>,
     batch: &Batch,
 ) -> Result<Batch> {
-    super::reserve_sequences(cx, &plan.sequences, batch.rows as u64).await?;
+    cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
     let width = plan.writer.table.columns.len();
     let mut output = Output::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
     let mut input = Vec::new();
@@ -800,7 +799,7 @@ async fn merge(
     cx: &mut Context<'_>,
     batch: &Batch,
 ) -> Result<Batch> {
-    super::reserve_sequences(cx, &plan.sequences, batch.rows as u64).await?;
+    cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
     let writer = &plan.writer;
     let width = writer.table.columns.len();
     let mut row_ids = match writer.takes_ids() && plan.events.contains(&Event::Insert) {

@@ -136,7 +136,7 @@ impl SystemScan {
         }
         if view.name == "pg_sequences" {
             // Their last values are data, and the views' functions do not wait.
-            cx.node.sequences.look_up(cx.node.db(), &source.relations()).await?;
+            cx.eval.session.read_sequences().await?;
         }
         if matches!(view.name, "pg_locks" | "pg_stat_activity") {
             // They are in the leaseholder's memory.

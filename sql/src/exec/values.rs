@@ -7,8 +7,7 @@ use cairn_kv::seam::BoxFuture;
 use super::{Context, Meters, Operator, Plan};
 use crate::Result;
 use crate::batch::{BATCH_ROWS, Batch, Column};
-use crate::catalog::Oid;
-use crate::expr::Program;
+use crate::expr::{Program, SequenceRef};
 use crate::types::TypeKind;
 
 /// Rows of expressions.
@@ -17,8 +16,8 @@ pub struct ValuesPlan {
     pub rows: Arc<[Vec<Program>]>,
     /// Types of the columns.
     pub kinds: Arc<[TypeKind]>,
-    /// `nextval` calls in all the rows.
-    pub sequences: Arc<[Oid]>,
+    /// `nextval` calls in each batch of rows.
+    pub sequences: Arc<[Vec<SequenceRef>]>,
 }
 
 struct Values {
@@ -40,17 +39,15 @@ impl Plan for ValuesPlan {
 impl Operator for Values {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            if self.next == 0 {
-                super::reserve_sequences(cx, &self.plan.sequences, 1).await?;
-            }
             let count = (self.plan.rows.len() - self.next).min(BATCH_ROWS);
             if count == 0 {
                 return Ok(None);
             }
+            cx.eval.reserve_sequences(&self.plan.sequences[self.next / BATCH_ROWS], 1).await?;
             let mut columns: Vec<Column> = self.plan.kinds.iter().map(|k| Column::new(*k, count)).collect();
             for row in &self.plan.rows[self.next..self.next + count] {
                 for (column, program) in columns.iter_mut().zip(row) {
-                    match program.calls_routines() {
+                    match program.calls_routines() || !program.sequences().is_empty() {
                         false => column.push(&*program.eval_row_ref(cx.eval, &[])?),
                         true => column.push(&cx.evaluate(program, &[]).await?),
                     }

@@ -101,6 +101,27 @@ pub trait SessionView: Send + Sync {
         0.0
     }
 
+    /// Whether `count` calls of `nextval` can return, or fail for good, without waiting.
+    fn has_sequence_values(&self, _sequence: Oid, _count: u64) -> bool {
+        true
+    }
+    /// Waits until [`SessionView::has_sequence_values`] holds.
+    fn reserve_sequence(&self, _sequence: Oid, _count: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Err(SqlError::unsupported("nextval")) })
+    }
+    /// Gives back the reserved values that were not used.
+    fn release_sequences(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+    /// Reads the positions of all sequences, before a scan of `pg_sequences`.
+    fn read_sequences(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+    /// A sequence's `last_value` column as of [`SessionView::read_sequences`]. Unlike the column of
+    /// `pg_sequences`, it has a value while `is_called` is false.
+    fn sequence_position(&self, _sequence: Oid) -> Option<i64> {
+        None
+    }
     /// `nextval`. Evaluation does not wait: the session has reserved a block of values before.
     fn nextval(&self, sequence: Oid) -> Result<i64> {
         let _ = sequence;

@@ -10,6 +10,7 @@ mod integer;
 pub mod program;
 mod rewrite;
 pub mod routine;
+mod sequence;
 mod vector;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ pub use context::{EvalContext, SessionView};
 pub use evaluate::{datum, decides, truth};
 pub use program::Program;
 pub use routine::Called;
+pub use sequence::{SequenceRef, collect_sequences};
 
 /// A typed scalar expression over the columns of an input row. Trees may be thousands deep only
 /// where they are n-ary here (`And`, `Or`, and chains of one operator are flattened by `parse`).

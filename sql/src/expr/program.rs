@@ -29,6 +29,7 @@ pub struct Program {
     /// Calls of volatile functions in it.
     volatile_calls: usize,
     calls_routines: bool,
+    sequences: Box<[super::SequenceRef]>,
 }
 
 /// A node of the compiled tree.
@@ -127,7 +128,11 @@ impl Program {
         let around = Around { context: &EvalContext::planning(), locals: 0, waits };
         let root = compile(scalar, 0, around)?;
         let calls_routines = scalar.calls_routines();
-        Ok(Program { volatile_calls: scalar.volatile_calls(), calls_routines, root, ty: scalar.ty() })
+        let (volatile_calls, mut sequences) = (scalar.volatile_calls(), Vec::new());
+        if volatile_calls > 0 {
+            super::collect_sequences(scalar, &mut sequences);
+        }
+        Ok(Program { volatile_calls, calls_routines, sequences: sequences.into(), root, ty: scalar.ty() })
     }
 
     /// Compiles several.
@@ -197,6 +202,12 @@ impl Program {
     #[inline]
     pub fn calls_routines(&self) -> bool {
         self.calls_routines
+    }
+
+    /// Its `nextval` calls, for [`EvalContext::reserve_sequences`].
+    #[inline]
+    pub fn sequences(&self) -> &[super::SequenceRef] {
+        &self.sequences
     }
 
     /// Evaluates several over the selected rows of a batch. The calls of volatile functions go row by

@@ -111,6 +111,14 @@ static SEQUENCES: &[Builtin] = &[
         Body::Context(|c, a| c.session.currval(oid(&a[0])).map(Datum::Int8)),
     )
     .volatile(),
+    // Internal: part of the query that a sequence expands to when it is read like a table.
+    Builtin::new(
+        "cairn_sequence_position",
+        &[Regclass],
+        Int8,
+        Body::Context(|c, a| Ok(c.session.sequence_position(oid(&a[0])).map_or(Datum::Null, Datum::Int8))),
+    )
+    .volatile(),
     Builtin::new("lastval", &[], Int8, Body::Context(|c, _| c.session.lastval().map(Datum::Int8))).volatile(),
     Builtin::new(
         "setval",

@@ -34,7 +34,7 @@ use crate::Result;
 use crate::ast::{Execute, Expr, Statement};
 use crate::bind::{Binder, Bound, Changes};
 use crate::catalog::{CatalogReader, Oid, TableDesc};
-use crate::exec::collect_sequences;
+use crate::expr::{SequenceRef, collect_sequences};
 use crate::expr::{EvalContext, Scalar};
 use crate::optimize::{direct, optimize, walk};
 use crate::plan::logical::{Op, Plan};
@@ -315,6 +315,7 @@ fn finish(
     let (has_effects, returns_rows) = (walk::has_effects(&plan), returns_rows(&plan.op));
     let mut sequences = Vec::new();
     walk::for_each_scalar(&plan, &mut |scalar| collect_sequences(scalar, &mut sequences));
+    let mut sequences: Vec<Oid> = sequences.iter().filter_map(SequenceRef::constant).collect();
     sequences.sort_unstable();
     sequences.dedup();
     let root = optimize(plan, settings, slots);

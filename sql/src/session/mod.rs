@@ -37,6 +37,7 @@ mod routine;
 mod run;
 mod schema;
 mod seeded;
+mod sequences;
 mod served;
 mod set;
 pub mod settings;

@@ -517,6 +517,11 @@ impl SqlNode {
         oid.map_err(|_| SqlError::new(SqlState::PROGRAM_LIMIT, "out of object identifiers"))
     }
 
+    /// Returns a timestamp at which all OIDs and hidden row ids used on this node were allocated.
+    pub(super) fn ids_allocated_at(&self) -> Timestamp {
+        self.oids.allocated_at().max(self.row_ids.allocated_at())
+    }
+
     /// The first of `n` new hidden row ids.
     pub async fn new_row_ids(&self, n: u64) -> Result<u64> {
         match self.row_ids.try_take(n) {

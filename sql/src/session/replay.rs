@@ -380,13 +380,15 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<Outcome> {
         self.tell_notices(sink);
-        match outcome {
+        let outcome = match outcome {
             Ok(outcome) => {
                 self.record(start, None, sink);
                 Ok(outcome)
             }
             Err(error) => Box::pin(self.run_again(error, start, false, sink)).await,
-        }
+        };
+        self.finish_sequences().await;
+        outcome
     }
 
     /// Adds the statement to those of the transaction, if that goes on; `error`: it has failed.

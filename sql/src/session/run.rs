@@ -11,6 +11,7 @@ use super::plan_cache::{Compiled, Executable, PlanKey};
 use super::portal::{PortalState, Prepared, Running};
 use super::replay::{Act, Query};
 use super::{Format, Outcome, ResultSink, Session, Severity};
+use crate::catalog::sequence::set_position;
 use crate::batch::Batch;
 use crate::exec::{Context, Memory, Meters, Operator};
 use crate::expr::{EvalContext, SessionView};
@@ -697,13 +698,9 @@ impl Session {
             self.has_advisory = true;
             self.advisory.lock().await.restart();
         }
-        let catalog = self.derived().view.catalog.clone();
-        let options = self.derived().view.beside();
+        let view = self.derived().view.clone();
         for sequence in wanted {
-            if let Some(table) = catalog.get(sequence) {
-                let count = 32 << (2 * tries).min(20);
-                self.node.sequences.reserve(self.node.db(), &options, table, count).await?;
-            }
+            view.reserve_sequence(sequence, 32 << (2 * tries).min(20)).await?;
         }
         Ok(())
     }
@@ -735,8 +732,11 @@ impl Session {
             return Ok(());
         }
         let options = self.derived().view.beside();
-        for (sequence, state) in setvals {
-            Box::pin(self.node.sequences.set(self.node.db(), &options, sequence, state)).await?;
+        for (state, (sequence, position)) in setvals {
+            let logged_at = Box::pin(set_position(self.node.db(), &options, &sequence, position)).await?;
+            let own = &mut self.effects.lock().sequences;
+            own.discard(state);
+            own.logged_at = own.logged_at.max(logged_at);
         }
         Ok(())
     }

@@ -309,10 +309,8 @@ impl CatalogSource for Source {
     fn sequence(&self, id: Oid) -> Option<SequenceEntry> {
         let table = self.0.catalog.get(id)?;
         let sequence = table.sequence.clone()?;
-        Some(SequenceEntry {
-            last_value: self.by(Basis::Moment).node.sequences.last_value(&sequence),
-            sequence,
-        })
+        let position = self.by(Basis::Moment).effects.lock().sequences.positions.get(&sequence.state).copied();
+        Some(SequenceEntry { last_value: position.filter(|at| at.called).map(|at| at.value), sequence })
     }
 
     fn settings(&self) -> Vec<SettingEntry> {

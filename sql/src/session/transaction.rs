@@ -338,8 +338,10 @@ impl Session {
             // A rewrite or an index build may have read a temporary table that was being collected.
             Box::pin(self.keep_temporary()).await?;
         }
+        let allocated_at = self.finish_sequences().await;
         self.check_advisory().await?;
         let Some(mut txn) = self.txn.take() else { return Ok(()) };
+        txn.txn.commit_no_earlier_than(allocated_at);
         let is_quiet = !self.has_advisory && self.settling.is_none();
         let outcome = if !txn.changes.is_shared() && answers && is_quiet {
             let committed = txn.txn.commit_first().await;
@@ -408,6 +410,7 @@ impl Session {
             self.journal.give_up();
             txn.txn.rollback().await;
             self.leave(&txn).await;
+            self.finish_sequences().await;
         }
     }
 

@@ -466,6 +466,7 @@ impl Session {
                 let mut effects = self.effects.lock();
                 let numbers = effects.change_numbers();
                 (numbers.currval, numbers.last) = (Arc::default(), None);
+                effects.sequences.discard_cached();
                 "DISCARD SEQUENCES".into()
             }
             DiscardTarget::Temp => {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::seam::BoxFuture;
+use cairn_txn::sequence::Sequence;
 use cairn_txn::{CancelToken, LockEntry, Txn, TxnError, TxnOptions};
 use parking_lot::Mutex;
 
@@ -19,12 +20,13 @@ use super::past::catalog_of_rights;
 use super::role::check_identity;
 use super::run::read_only;
 use super::seeded::Seeded;
+use super::sequences::{SessionSequences, release};
 use super::settings::Settings;
 use super::source::Source;
 use super::statements::Statements;
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
-use crate::catalog::sequence::SequenceState;
+use crate::catalog::sequence::{SequenceState, exhausted, read_positions};
 use crate::catalog::system::{CatalogSource, CursorEntry};
 use crate::catalog::{Catalog, Oid, SequenceDesc, TableDesc};
 use crate::exec::large_object::OpenObjects;
@@ -56,7 +58,9 @@ pub struct Effects {
     pub wanted: Vec<Oid>,
     /// What `setval` made of states of sequences: the statement's own `nextval` goes on from there,
     /// all others' when it has run, or has failed.
-    pub setvals: BTreeMap<Oid, SequenceState>,
+    pub setvals: BTreeMap<Oid, (Sequence, SequenceState)>,
+    /// Sequence values that the session holds.
+    pub sequences: SessionSequences,
     /// `set_config` calls, likewise.
     pub settings: Vec<SettingChange>,
     /// Functions of advisory locks were called.
@@ -196,6 +200,21 @@ impl View {
                 format!("\"{}\" is not a sequence", table.name),
             )),
         }
+    }
+
+    /// Returns a sequence if the session may call `nextval` on it.
+    fn sequence_to_advance(&self, sequence: Oid) -> Result<(&Arc<TableDesc>, &SequenceDesc)> {
+        let (table, described) = self.sequence(sequence)?;
+        let of_identity = described.owned_by.and_then(|(owner, attnum)| {
+            let owner = self.catalog.get(owner)?;
+            owner.columns[owner.position_of(attnum)?].identity
+        });
+        // Whoever may insert rows may give them their identity.
+        if of_identity.is_none() {
+            self.may(table, Rights::USAGE.and(Rights::UPDATE))?;
+        }
+        self.check_writable("nextval()")?;
+        Ok((table, described))
     }
 
     /// Fails where the current role has none of some rights on a sequence.
@@ -477,23 +496,53 @@ impl SessionView for View {
         self.node.listeners().usage()
     }
 
-    fn nextval(&self, sequence: Oid) -> Result<i64> {
-        let (table, described) = self.sequence(sequence)?;
-        let of_identity = described.owned_by.and_then(|(owner, attnum)| {
-            let owner = self.catalog.get(owner)?;
-            owner.columns[owner.position_of(attnum)?].identity
-        });
-        // Whoever may insert rows may give them their identity.
-        if of_identity.is_none() {
-            self.may(table, Rights::USAGE.and(Rights::UPDATE))?;
-        }
-        self.check_writable("nextval()")?;
+    fn has_sequence_values(&self, sequence: Oid, count: u64) -> bool {
+        let Ok((_, described)) = self.sequence(sequence) else { return true };
         let mut effects = self.effects.lock();
-        let Effects { setvals, drawn, .. } = &mut *effects;
+        count == 0
+            || effects.setvals.contains_key(&described.state)
+            || effects.sequences.has_values(self.node.db(), described.state, count)
+    }
+
+    fn reserve_sequence(&self, sequence: Oid, count: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            // A call that will be refused must not use up values. It raises the error itself.
+            let Ok((_, described)) = self.sequence_to_advance(sequence) else { return Ok(()) };
+            self.reserve_values(described, count).await
+        })
+    }
+
+    fn release_sequences(&self) -> BoxFuture<'_, ()> {
+        Box::pin(release(self.node.db(), &self.effects, &self.cancel))
+    }
+
+    fn read_sequences(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.release_sequences().await;
+            let sequences: Vec<Sequence> =
+                self.catalog.tables().filter_map(|table| Some(table.sequence.as_ref()?.counter())).collect();
+            let positions = read_positions(self.node.db(), &self.beside(), &sequences).await?;
+            self.effects.lock().sequences.positions = positions;
+            Ok(())
+        })
+    }
+
+    fn sequence_position(&self, sequence: Oid) -> Option<i64> {
+        let state = self.sequence(sequence).ok()?.1.state;
+        self.effects.lock().sequences.positions.get(&state).map(|position| position.value)
+    }
+
+    fn nextval(&self, sequence: Oid) -> Result<i64> {
+        let (table, described) = self.sequence_to_advance(sequence)?;
+        let mut effects = self.effects.lock();
+        let Effects { setvals, drawn, sequences, .. } = &mut *effects;
         let next = match setvals.get_mut(&described.state) {
-            Some(state) => Some(state.next(table)?),
+            Some((counter, position)) => match counter.advance(position, 1) {
+                0 => return Err(exhausted(&table.name, described)),
+                _ => Some(position.value),
+            },
             None => {
-                let draw = || self.node.sequences.try_next(described).map(|value| value as u64);
+                let draw = || sequences.try_next(self.node.db(), described.state).map(|value| value as u64);
                 drawn.next(Origin::Sequence(described.state), draw).map(|value| value as i64)
             }
         };
@@ -504,6 +553,7 @@ impl SessionView for View {
                 numbers.last = Some(sequence);
                 Ok(value)
             }
+            None if effects.sequences.is_exhausted(described.state) => Err(exhausted(&table.name, described)),
             None => {
                 effects.wanted.push(sequence);
                 let mut error = SqlError::new(SqlState::SERIALIZATION_FAILURE, "no sequence value at hand");
@@ -535,11 +585,15 @@ impl SessionView for View {
         let (table, described) = self.sequence(sequence)?;
         self.may(table, Rights::UPDATE)?;
         self.check_writable("setval()")?;
-        let state = SequenceState::set(table, value, is_called)?;
+        let (name, min, max) = (&table.name, described.min, described.max);
+        if !(min..=max).contains(&value) {
+            let message = format!("setval: value {value} is out of bounds for sequence \"{name}\" ({min}..{max})");
+            return Err(SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, message));
+        }
         let mut effects = self.effects.lock();
         // It is not undone by a rollback, and others may go on from there.
         effects.drawn.settle();
-        effects.setvals.insert(described.state, state);
+        effects.setvals.insert(described.state, (described.counter(), SequenceState { value, called: is_called }));
         if is_called {
             Arc::make_mut(&mut effects.change_numbers().currval).insert(sequence, value);
         }

@@ -80,6 +80,7 @@ impl Session {
             txn.txn.begin_statement().await?;
         }
         loop {
+            eval.reserve_sequences(program.sequences(), 1).await?;
             if let Some(course) = &course {
                 course.begin();
             }
@@ -108,12 +109,9 @@ impl Session {
     /// Fetches the sequence values that an expression lacked; false: that was not it.
     async fn fetch_values(&mut self, tries: u32) -> Result<bool> {
         let wanted = std::mem::take(&mut self.effects.lock().wanted);
-        let catalog = self.derived().view.catalog.clone();
-        let options = self.derived().view.beside();
+        let view = self.derived().view.clone();
         for sequence in &wanted {
-            if let Some(table) = catalog.get(*sequence) {
-                self.node.sequences.reserve(self.node.db(), &options, table, 32 << (2 * tries)).await?;
-            }
+            view.reserve_sequence(*sequence, 1 << (tries - 1)).await?;
         }
         Ok(!wanted.is_empty())
     }

@@ -1,0 +1,191 @@
+//! The sequence values that a session holds.
+//!
+//! On the leaseholder's node `nextval` reads the shared counter directly. Elsewhere a statement
+//! reserves values in batches before it evaluates its rows, and returns the unused ones when it
+//! ends. Only with `CACHE n` does the session keep them for later statements, which check that no
+//! `setval` has intervened once [`CACHE_LEASE`] has passed.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use cairn_kv::Timestamp;
+use cairn_txn::sequence::{Block, CACHE_LEASE, Operation, Sequence, SequenceState, Version};
+use cairn_txn::{CancelToken, Db};
+use parking_lot::Mutex;
+
+use super::Session;
+use super::view::{Effects, View};
+use crate::Result;
+use crate::catalog::{Oid, SequenceDesc};
+use crate::expr::SessionView;
+
+/// A session's view of sequences. All keys are [`SequenceDesc::state`].
+#[derive(Debug, Default)]
+pub struct SessionSequences {
+    /// Values for the running statement.
+    reserved: BTreeMap<Oid, Reservation>,
+    /// Values left by earlier statements, of sequences with `CACHE n`.
+    cached: BTreeMap<Oid, Reservation>,
+    /// Positions as of the last scan of `pg_sequences`.
+    pub positions: BTreeMap<Oid, SequenceState>,
+    /// The latest timestamp at which a value that the session used was logged (R51).
+    pub logged_at: u64,
+}
+
+#[derive(Debug)]
+struct Reservation {
+    sequence: Sequence,
+    /// In the order of use; none is empty.
+    blocks: VecDeque<Block>,
+    /// The sequence has no values beyond these.
+    is_exhausted: bool,
+    /// Monotonic time until which a later statement may use the values.
+    expires_nanos: u64,
+}
+
+impl SessionSequences {
+    /// Takes the next value if that needs no waiting.
+    pub fn try_next(&mut self, db: &Db, state: Oid) -> Option<i64> {
+        if let Some(value) = self.reservation(db, state).and_then(Reservation::pop) {
+            return Some(value);
+        }
+        let (value, logged_at) = db.try_next_value(state.into())?;
+        self.logged_at = self.logged_at.max(logged_at);
+        Some(value)
+    }
+
+    /// Whether `count` calls of `nextval` can return a value or 2200H without waiting.
+    pub fn has_values(&mut self, db: &Db, state: Oid, count: u64) -> bool {
+        self.reservation(db, state).is_some_and(|held| held.is_exhausted || held.count() >= count)
+            || db.has_next_values(state.into(), count)
+    }
+
+    /// Whether the running statement has found the sequence at its limit.
+    pub fn is_exhausted(&self, state: Oid) -> bool {
+        self.reserved.get(&state).is_some_and(|held| held.is_exhausted)
+    }
+
+    /// Drops the values of one sequence.
+    pub fn discard(&mut self, state: Oid) {
+        self.reserved.remove(&state);
+        self.cached.remove(&state);
+    }
+
+    /// Drops all cached values, for DISCARD SEQUENCES.
+    pub fn discard_cached(&mut self) {
+        self.cached.clear();
+    }
+
+    /// Returns the values that the running statement may use.
+    fn reservation(&mut self, db: &Db, state: Oid) -> Option<&mut Reservation> {
+        let is_valid = |held: &Reservation| db.store().env().clock.monotonic_nanos() < held.expires_nanos;
+        if self.cached.get(&state).is_some_and(is_valid) {
+            self.reserved.extend(self.cached.remove_entry(&state));
+        }
+        self.reserved.get_mut(&state)
+    }
+}
+
+impl Reservation {
+    fn count(&self) -> u64 {
+        self.blocks.iter().map(|block| block.count).sum()
+    }
+
+    fn pop(&mut self) -> Option<i64> {
+        let block = self.blocks.front_mut()?;
+        let value = block.pop(&self.sequence);
+        if block.count == 0 {
+            self.blocks.pop_front();
+        }
+        value
+    }
+
+    /// Appends a block, and drops values from before a `setval` or a lease change.
+    fn push(&mut self, block: Block) {
+        self.blocks.retain(|old| old.version.epoch == block.version.epoch);
+        match self.blocks.back_mut() {
+            // Adjacent blocks are merged so that both can be returned.
+            Some(last) if block.version == (Version { changes: last.version.changes + 1, ..last.version }) => {
+                (last.count, last.version) = (last.count + block.count, block.version);
+            }
+            _ if block.count > 0 => self.blocks.push_back(block),
+            _ => {}
+        }
+    }
+}
+
+impl View {
+    /// Waits until [`SessionSequences::has_values`] holds for `count` values.
+    pub(super) async fn reserve_values(&self, described: &SequenceDesc, count: u64) -> Result<()> {
+        let (db, state, options) = (self.node.db(), described.state, self.beside());
+        let sequence = described.counter();
+        loop {
+            let missing = {
+                let own = &mut self.effects.lock().sequences;
+                if own.has_values(db, state, count) {
+                    return Ok(());
+                }
+                count.saturating_sub(own.reserved.get(&state).or(own.cached.get(&state)).map_or(0, Reservation::count))
+            };
+            let is_local = db.has_lease();
+            let operation = match missing {
+                _ if is_local => Operation::LogAhead(count),
+                // Only renews the cache lease.
+                0 => Operation::Take(0),
+                _ => Operation::Take(missing.max(described.cache.unsigned_abs())),
+            };
+            let sent_nanos = db.store().env().clock.monotonic_nanos();
+            let (block, logged_at) = self.node.sequences.allocate(db, &options, &sequence, operation).await?;
+            let is_exhausted = block.count < if is_local { count } else { missing };
+            if is_local && !is_exhausted {
+                continue;
+            }
+            let own = &mut self.effects.lock().sequences;
+            let earlier = own.reserved.remove(&state).or(own.cached.remove(&state));
+            let mut held = Reservation {
+                sequence: sequence.clone(),
+                blocks: earlier.map(|earlier| earlier.blocks).unwrap_or_default(),
+                is_exhausted,
+                expires_nanos: sent_nanos + CACHE_LEASE.as_nanos() as u64,
+            };
+            held.push(if is_local { Block { count: 0, ..block } } else { block });
+            own.reserved.insert(state, held);
+            own.logged_at = own.logged_at.max(logged_at);
+        }
+    }
+}
+
+impl Session {
+    /// Ends the running statement's reservations. Returns the timestamp below which the session's
+    /// transaction must not commit, because it may use a sequence value, row id or OID (R51).
+    pub(super) async fn finish_sequences(&mut self) -> Timestamp {
+        let (has_reserved, logged_at) = {
+            let own = &self.effects.lock().sequences;
+            (!own.reserved.is_empty(), own.logged_at)
+        };
+        if has_reserved {
+            Box::pin(release(self.node.db(), &self.effects, &self.cancel)).await;
+        }
+        Timestamp(logged_at).max(self.node.ids_allocated_at())
+    }
+}
+
+/// Caches the unused reserved values or returns them to the leaseholder.
+pub(super) async fn release(db: &Db, effects: &Mutex<Effects>, cancel: &CancelToken) {
+    let mut unused = Vec::new();
+    {
+        let own = &mut effects.lock().sequences;
+        for (state, held) in std::mem::take(&mut own.reserved) {
+            let Some(last) = held.blocks.back() else { continue };
+            if held.sequence.is_cached {
+                own.cached.insert(state, Reservation { is_exhausted: false, ..held });
+            } else {
+                unused.push(held.sequence.request(Operation::Return(*last)));
+            }
+        }
+    }
+    if !unused.is_empty()
+        && let Err(error) = db.sequence_batch(&unused, cancel).await
+    {
+        tracing::debug!(%error, "skipped unused sequence values");
+    }
+}
