@@ -68,7 +68,14 @@ pub struct Counter {
 impl Counter {
     /// A counter stored at `key` that begins at `first` and takes `block` numbers at a time.
     pub fn new(key: Bytes, first: u64, block: u64) -> Counter {
-        Counter { key, first, block, range: Mutex::new((0, 0)), refill: tokio::sync::Mutex::new(()), allocated_at: AtomicU64::new(0) }
+        Counter {
+            key,
+            first,
+            block,
+            range: Mutex::new((0, 0)),
+            refill: tokio::sync::Mutex::new(()),
+            allocated_at: AtomicU64::new(0),
+        }
     }
 
     /// Returns a timestamp at which the stored number covers all numbers taken on this node.

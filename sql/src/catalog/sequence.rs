@@ -146,7 +146,8 @@ pub async fn read_positions(
     txn.begin_statement().await?;
     let mut positions = BTreeMap::new();
     for sequences in sequences.chunks(READ_BATCH) {
-        let requests: Vec<_> = sequences.iter().map(|sequence| sequence.request(Operation::Read(()))).collect();
+        let requests: Vec<_> =
+            sequences.iter().map(|sequence| sequence.request(Operation::Read(()))).collect();
         let keys: Vec<Bytes> = sequences.iter().map(|sequence| sequence.key.clone()).collect();
         let mut stored = Vec::with_capacity(keys.len());
         txn.get_many(&keys, &mut |index, value| {

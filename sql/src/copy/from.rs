@@ -477,7 +477,7 @@ impl CopyIn {
                 // On the leaseholder's node other sessions share the logged values, and COPY
                 // cannot restart.
                 Err(error) if error.fields().retryable && retries < MAX_DEFAULT_RETRIES => {
-retries += 1;
+                    retries += 1;
                     Box::pin(self.reserve_sequences()).await?;
                 }
                 value => {

@@ -115,7 +115,8 @@ impl NewValues {
             let Added::Drawn(table, _) = added else { continue };
             let described = table.sequence.as_ref().expect("it is one");
             let sequence = described.counter();
-            let (mut block, _) = node.sequences.allocate(node.db(), &options, &sequence, Operation::Take(rows)).await?;
+            let (mut block, _) =
+                node.sequences.allocate(node.db(), &options, &sequence, Operation::Take(rows)).await?;
             if block.count < rows {
                 return Err(exhausted(&table.name, described));
             }
@@ -126,7 +127,12 @@ impl NewValues {
     }
 
     /// Puts those into a new row that are made of it.
-    async fn add(&self, ddl: &mut Ddl<'_>, row: &mut [Datum], drawn: &mut BTreeMap<usize, IntoIter<i64>>) -> Result<()> {
+    async fn add(
+        &self,
+        ddl: &mut Ddl<'_>,
+        row: &mut [Datum],
+        drawn: &mut BTreeMap<usize, IntoIter<i64>>,
+    ) -> Result<()> {
         for (column, added) in &self.added {
             row[*column] = match added {
                 Added::Computed(program) => ddl.evaluate(program, row).await?,

@@ -308,7 +308,10 @@ impl Compiler<'_> {
             Op::Values { rows } => Arc::new(ValuesPlan {
                 rows: rows.iter().map(Program::compile_all).collect::<Result<_>>()?,
                 kinds: kinds.clone(),
-                sequences: rows.chunks(crate::batch::BATCH_ROWS).map(|rows| sequences(rows.iter().flatten())).collect(),
+                sequences: rows
+                    .chunks(crate::batch::BATCH_ROWS)
+                    .map(|rows| sequences(rows.iter().flatten()))
+                    .collect(),
             }),
             Op::TableScan { table, access, columns, filter, limit } => {
                 let access = AccessPlan::new(access)?;

@@ -71,7 +71,8 @@ impl EvalContext {
 
     /// Returns the sequences that lack values for `rows` rows, each with the total that it needs.
     pub fn missing_values(&self, calls: &[SequenceRef], rows: u64) -> Vec<(Oid, u64)> {
-        let is_missing = |(sequence, count): &(Oid, u64)| !self.session.has_sequence_values(*sequence, *count);
+        let is_missing =
+            |(sequence, count): &(Oid, u64)| !self.session.has_sequence_values(*sequence, *count);
         let sequences = calls.iter().filter_map(|call| call.resolve(self));
         if calls.len() == 1 {
             // The common case allocates nothing.

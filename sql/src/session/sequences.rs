@@ -104,7 +104,9 @@ impl Reservation {
         self.blocks.retain(|old| old.version.epoch == block.version.epoch);
         match self.blocks.back_mut() {
             // Adjacent blocks are merged so that both can be returned.
-            Some(last) if block.version == (Version { changes: last.version.changes + 1, ..last.version }) => {
+            Some(last)
+                if block.version == (Version { changes: last.version.changes + 1, ..last.version }) =>
+            {
                 (last.count, last.version) = (last.count + block.count, block.version);
             }
             _ if block.count > 0 => self.blocks.push_back(block),
@@ -124,7 +126,9 @@ impl View {
                 if own.has_values(db, state, count) {
                     return Ok(());
                 }
-                count.saturating_sub(own.reserved.get(&state).or(own.cached.get(&state)).map_or(0, Reservation::count))
+                count.saturating_sub(
+                    own.reserved.get(&state).or(own.cached.get(&state)).map_or(0, Reservation::count),
+                )
             };
             let is_local = db.has_lease();
             let operation = match missing {

@@ -309,7 +309,8 @@ impl CatalogSource for Source {
     fn sequence(&self, id: Oid) -> Option<SequenceEntry> {
         let table = self.0.catalog.get(id)?;
         let sequence = table.sequence.clone()?;
-        let position = self.by(Basis::Moment).effects.lock().sequences.positions.get(&sequence.state).copied();
+        let position =
+            self.by(Basis::Moment).effects.lock().sequences.positions.get(&sequence.state).copied();
         Some(SequenceEntry { last_value: position.filter(|at| at.called).map(|at| at.value), sequence })
     }
 

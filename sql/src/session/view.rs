@@ -587,13 +587,16 @@ impl SessionView for View {
         self.check_writable("setval()")?;
         let (name, min, max) = (&table.name, described.min, described.max);
         if !(min..=max).contains(&value) {
-            let message = format!("setval: value {value} is out of bounds for sequence \"{name}\" ({min}..{max})");
+            let message =
+                format!("setval: value {value} is out of bounds for sequence \"{name}\" ({min}..{max})");
             return Err(SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, message));
         }
         let mut effects = self.effects.lock();
         // It is not undone by a rollback, and others may go on from there.
         effects.drawn.settle();
-        effects.setvals.insert(described.state, (described.counter(), SequenceState { value, called: is_called }));
+        effects
+            .setvals
+            .insert(described.state, (described.counter(), SequenceState { value, called: is_called }));
         if is_called {
             Arc::make_mut(&mut effects.change_numbers().currval).insert(sequence, value);
         }

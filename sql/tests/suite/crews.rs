@@ -331,7 +331,43 @@ fn a_key_that_a_foreign_key_has_missed_counts_as_read() {
     });
 }
 
-/// A search for free rows says nothing of those that it leaves out, but its error does.
+#[test]
+fn a_skip_locked_search_that_finds_nothing_counts_as_read() {
+    let cluster = Cluster::new(6, config());
+    cluster.run(async {
+        let [_, leads, other] = lead_apart(&cluster).await;
+        let mut workers = [connect(&cluster, leads).await, connect(&cluster, other).await];
+        for worker in &mut workers {
+            worker.sql("BEGIN ISOLATION LEVEL SERIALIZABLE").await;
+            assert!(worker.sql("SELECT id FROM t WHERE v = 1 FOR UPDATE SKIP LOCKED").await.is_empty());
+        }
+        workers[0].sql("INSERT INTO t VALUES (98, 3, 1); COMMIT").await;
+        let skewed = workers[1].run("INSERT INTO t VALUES (99, 3, 1); COMMIT").await;
+        assert_eq!(skewed.map_err(|error| error.state()), Err(SqlState::SERIALIZATION_FAILURE));
+    });
+}
+
+#[test]
+fn splitting_and_merging_shards_waits_for_lock_table() {
+    let cluster = Cluster::new(6, config());
+    cluster.run(async {
+        let [first, _, other] = lead_apart(&cluster).await;
+        let (mut admin, mut holder) = (connect(&cluster, first).await, connect(&cluster, other).await);
+        admin.sql("CREATE TABLE u (v int); INSERT INTO u VALUES (0); SET lock_timeout = 500").await;
+        for change in ["ALTER TABLE t SPLIT AT VALUES (6) APART", "ALTER TABLE t MERGE AT VALUES (6)"] {
+            for table in ["t", "u"] {
+                holder.sql(&format!("BEGIN; LOCK TABLE {table} IN EXCLUSIVE MODE")).await;
+                let waited = admin.run(change).await.map_err(|error| error.state());
+                assert_eq!(waited, Err(SqlState::LOCK_NOT_AVAILABLE), "{change}, {table}");
+                holder.sql(&format!("UPDATE {table} SET v = v + 1; COMMIT")).await;
+            }
+            admin.sql(change).await;
+            cluster.sleep_ms(500).await;
+        }
+    });
+}
+
+/// The client can catch the error and act on it.
 #[test]
 fn what_a_search_has_failed_on_counts_as_read() {
     let cluster = Cluster::new(6, config());

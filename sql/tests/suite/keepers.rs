@@ -240,3 +240,31 @@ fn a_session_at_a_node_that_is_cut_off_does_not_go_on_with_advisory_locks() {
         });
     }
 }
+
+#[test]
+fn the_loss_of_an_advisory_lock_is_reported_at_once() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let first = cluster.up().await;
+        let near = SqlNode::open(cluster.db(first).expect("it runs")).await.expect("opens");
+        let far = SqlNode::open(cluster.db((first + 1) % NODES).expect("it runs")).await.expect("opens");
+        let (mut other, mut client) = (Client::new(&near, 1), Client::new(&far, 2));
+        client.sql("SELECT pg_advisory_lock(1)").await;
+        near.db().gateway_gone(far.db().gateway().expect("it is remote"));
+        other.sql("SELECT pg_advisory_lock(1)").await;
+        let outcome = client.run("SELECT 1").await.map_err(|error| error.state());
+        assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN));
+    });
+}
+
+#[test]
+fn a_cursor_over_a_collected_temporary_table_fails() {
+    let cluster = Cluster::new(1, config());
+    cluster.run(async {
+        let makes = format!("BEGIN; {TABLE}; COMMIT; BEGIN; DECLARE c CURSOR FOR TABLE mine");
+        let (near, mut client) = forgotten(&cluster, &makes).await;
+        garbage::collect(&near).await.expect("collects");
+        let outcome = client.run("FETCH ALL FROM c").await.map_err(|error| error.state());
+        assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN));
+    });
+}

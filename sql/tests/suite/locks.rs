@@ -27,7 +27,7 @@ async fn sql(session: &mut Session, text: &str) -> Vec<Vec<i64>> {
 async fn work(node: Arc<SqlNode>, number: u64, rng: Seeded, runtime: Tasks) -> Vec<i64> {
     let (mut session, mut done) = (session(&node, 10 + number as u32), Vec::new());
     loop {
-        let level = ["READ COMMITTED", "SERIALIZABLE"][rng.below(2) as usize];
+        let level = ["READ COMMITTED", "REPEATABLE READ"][rng.below(2) as usize];
         sql(&mut session, &format!("BEGIN ISOLATION LEVEL {level}")).await;
         // The index has all that the first one asks for, and leads the second one to rows.
         let columns = ["id", "id, tries"][rng.below(2) as usize];
@@ -980,14 +980,13 @@ fn a_statement_of_execute_keeps_its_parameters_where_another_node_has_changed_it
     });
 }
 
-/// What another node gets next shows how many values one has taken.
 #[test]
-fn sessions_that_wait_for_a_sequence_take_more_of_its_values_at_a_time() {
+fn concurrent_sessions_take_consecutive_sequence_values() {
     with_nodes(1, |_, [near, far]| async move {
         let mut other = session(&near, 1);
         sql(&mut other, "CREATE SEQUENCE alone; CREATE SEQUENCE shared; CREATE SEQUENCE few MAXVALUE 30000")
             .await;
-        for (sequence, sessions, is_more) in [("alone", 1, false), ("shared", 8, true), ("few", 8, false)] {
+        for (sequence, sessions) in [("alone", 1), ("shared", 8), ("few", 8)] {
             let next = format!("SELECT nextval('{sequence}')");
             let (far, next) = (&far, &next);
             let draws = (1..=sessions).map(|id| async move {
@@ -1001,7 +1000,7 @@ fn sessions_that_wait_for_a_sequence_take_more_of_its_values_at_a_time() {
             values.sort_unstable();
             assert_eq!(values, (1..=400).collect::<Vec<i64>>(), "{sequence}");
             let behind = sql(&mut other, next).await[0][0];
-            assert_eq!(behind > 400 + 32, is_more, "{sequence}: {behind}");
+            assert_eq!(behind, 401, "{sequence}");
         }
     });
 }

@@ -1,6 +1,7 @@
 //! The tests of `cairn-sql` in one program: each takes as long to link as all of them.
 
 mod aggregates;
+mod commit_timestamps;
 mod crews;
 mod dependencies;
 mod expression;

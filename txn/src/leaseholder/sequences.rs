@@ -189,7 +189,12 @@ impl Leaseholder {
     }
 
     /// Advances the stored state by up to `count` values and returns a counter over them.
-    async fn log_values(&self, sequence: &Sequence, count: u64, cancel: &CancelToken) -> Result<Counter, TxnError> {
+    async fn log_values(
+        &self,
+        sequence: &Sequence,
+        count: u64,
+        cancel: &CancelToken,
+    ) -> Result<Counter, TxnError> {
         self.check_tenure()?;
         let db = self.db.upgrade().ok_or_else(changed_leaseholder)?;
         let lock_timeout = Some(Duration::ZERO);
@@ -239,7 +244,9 @@ impl Sequences {
         table.added += 1;
         if table.added == EVICTION_PERIOD {
             table.added = 0;
-            table.entries.retain(|_, entry| std::mem::take(&mut entry.was_used) || Arc::strong_count(&entry.gate) > 1);
+            table
+                .entries
+                .retain(|_, entry| std::mem::take(&mut entry.was_used) || Arc::strong_count(&entry.gate) > 1);
         }
         access(table.entries.entry(id).or_insert(CounterEntry { was_used: true, ..CounterEntry::default() }))
     }
@@ -273,7 +280,8 @@ impl CounterEntry {
     fn next_log_ahead(&mut self, sequence: &Sequence, count: u64) -> u64 {
         let range = sequence.max.abs_diff(sequence.min) / sequence.increment.unsigned_abs();
         let limit = (range / MAX_LOG_AHEAD).clamp(MIN_LOG_AHEAD, MAX_LOG_AHEAD);
-        let adapted = if std::mem::take(&mut self.was_contended) { self.log_ahead * 4 } else { self.log_ahead / 2 };
+        let adapted =
+            if std::mem::take(&mut self.was_contended) { self.log_ahead * 4 } else { self.log_ahead / 2 };
         self.log_ahead = adapted.clamp(MIN_LOG_AHEAD, limit);
         // A second batch lets a retry of the statement use values logged before its snapshot (R51).
         self.log_ahead.max(count.saturating_add(count.min(limit)))

@@ -8,8 +8,8 @@ use std::time::Duration;
 use cairn_kv::seam::Runtime;
 use cairn_txn::{Db, DbConfig, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
 
-use super::support::{IS_REMOTE, Seeded, Tasks, World};
 use super::bytes;
+use super::support::{IS_REMOTE, Seeded, Tasks, World};
 
 const WORKERS: u64 = 5;
 const JOBS: u32 = 40;
@@ -140,7 +140,8 @@ struct Known {
 
 async fn work(db: Arc<Db>, known: Arc<Mutex<Known>>, rng: Seeded, runtime: Tasks) {
     while known.lock().unwrap().done.len() < JOBS as usize {
-        let isolation = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable][rng.below(3) as usize];
+        let isolation = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable]
+            [rng.below(3) as usize];
         let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
         let (waiting, before) = {
             let mut known = known.lock().unwrap();

@@ -157,7 +157,10 @@ impl Frame {
     /// The program of an expression, if it is one that does not wait and needs no preparation.
     #[inline(always)]
     fn program(&self, fragment: usize) -> Option<&Program> {
-        self.ready(fragment)?.program.as_ref().filter(|program| !program.calls_routines() && program.sequences().is_empty())
+        self.ready(fragment)?
+            .program
+            .as_ref()
+            .filter(|program| !program.calls_routines() && program.sequences().is_empty())
     }
 
     /// The value of such an expression.
