@@ -1313,6 +1313,7 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
         future_rights: stored.future_rights.into_iter().map(FutureRights::try_from).collect::<Result<_>>()?,
         changed_at: cairn_kv::Timestamp::ZERO,
         laid_out_at: cairn_kv::Timestamp::ZERO,
+        indexes_after_snapshot: Vec::new(),
     };
     desc.make_ranges_known();
     Ok(desc)

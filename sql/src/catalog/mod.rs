@@ -351,6 +351,9 @@ pub struct TableDesc {
     /// The same of the newest version whose rows are not read like those of the one before, which transactions that read
     /// them must have refreshed past (R16).
     pub laid_out_at: Timestamp,
+    /// Indexes that queries must not scan, because the REPEATABLE READ transaction that wrote this
+    /// version built them from rows newer than its snapshot. Not stored; cleared at commit.
+    pub indexes_after_snapshot: Vec<Oid>,
 }
 
 /// What old rows are told by to those who follow changes.

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use cairn_txn::Isolation;
 
 use super::column::{column_position, duplicate_column, remove_column};
 use super::inheritance::is_for_child;
@@ -529,9 +528,7 @@ impl Ddl<'_> {
                     left.extend(part.map(|part| (child.clone(), part)));
                 }
             } else if position > 0 {
-                // REPEATABLE READ could not read what is written anew.
-                let may_move =
-                    table.indexes[0].name.is_empty() && self.isolation != Isolation::RepeatableRead;
+                let may_move = table.indexes[0].name.is_empty();
                 stays |= !may_move;
                 if may_move && let Some(old) = self.lock(table.id).await? {
                     self.check_idle(&old)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
+use cairn_kv::effects::Load;
 use cairn_txn::{Txn, TxnError};
 use tokio::sync::oneshot;
 
@@ -41,8 +42,7 @@ pub struct Builder<'a> {
     node: &'a Arc<SqlNode>,
     table: &'a TableDesc,
     filled: Arc<Filled>,
-    /// What marks the indexes as being built.
-    building: Vec<Arc<Building>>,
+    destination: Destination,
     /// Bytes to collect.
     memory: usize,
     /// Whether an index is unique.
@@ -68,6 +68,15 @@ pub struct Builder<'a> {
     under_way: VecDeque<UnderWay>,
     /// For messages.
     text: Arc<TextContext>,
+}
+
+/// How a [`Builder`] writes index entries.
+pub enum Destination {
+    /// As bulk loads outside the transaction, which only later snapshots see. The marks keep the
+    /// garbage collector away from the indexes until all loads have ended.
+    Load(Vec<Arc<Building>>),
+    /// As writes of the transaction. This is slower, but it sees them at its current snapshot.
+    Transaction,
 }
 
 /// The indexes, and what their entries are made of.
@@ -194,6 +203,23 @@ fn load(
     outcome
 }
 
+/// Writes entries packed by [`Merge::pack`] in a transaction. With `may_exist`, fails with
+/// [`TxnError::Exists`] if the transaction has already written one of the keys.
+async fn insert(txn: &mut Txn, entries: Bytes, may_exist: bool) -> std::result::Result<(), TxnError> {
+    let mut writes = Vec::new();
+    Load { ts: 0, entries }.for_each(|key, value| {
+        writes.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        Ok(())
+    })?;
+    if may_exist || writes.len() >= FEW as usize {
+        return txn.insert_new(writes).await;
+    }
+    for (key, value) in writes {
+        txn.put(key, value).await?;
+    }
+    Ok(())
+}
+
 impl<'a> Builder<'a> {
     /// Fills the indexes at `positions` of `table`, using so many bytes of memory. Rows come with some of the table's
     /// `columns`.
@@ -201,7 +227,7 @@ impl<'a> Builder<'a> {
         node: &'a Arc<SqlNode>,
         table: &'a TableDesc,
         (positions, columns): (&[usize], &[usize]),
-        building: Vec<Arc<Building>>,
+        destination: Destination,
         memory: usize,
         eval: &EvalContext,
     ) -> Builder<'a> {
@@ -214,7 +240,7 @@ impl<'a> Builder<'a> {
             node,
             table,
             filled: Arc::new(Filled { layout, positions, columns, xid: eval.xid() }),
-            building,
+            destination,
             memory,
             unique,
             part_bytes,
@@ -233,7 +259,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Takes rows.
-    pub async fn add(&mut self, batch: Batch) -> Result<()> {
+    pub async fn add(&mut self, txn: &mut Txn, batch: Batch) -> Result<()> {
         if self.filled.positions.is_empty() {
             return Ok(());
         }
@@ -251,15 +277,19 @@ impl<'a> Builder<'a> {
                 self.take_part().await?;
             }
             if self.bytes >= self.memory {
-                self.write().await?;
+                self.write(txn).await?;
             }
         }
         Ok(())
     }
 
     /// Writes what is left and waits until all is written.
-    pub async fn finish(mut self) -> Result<()> {
-        self.write().await?;
+    pub async fn finish(mut self, txn: &mut Txn) -> Result<()> {
+        self.write(txn).await?;
+        if matches!(self.destination, Destination::Transaction) {
+            // The rest of the statement may read the entries.
+            txn.step();
+        }
         self.settle_all().await
     }
 
@@ -291,7 +321,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Hands what was collected over to be written.
-    async fn write(&mut self) -> Result<()> {
+    async fn write(&mut self, txn: &mut Txn) -> Result<()> {
         if !self.next.is_empty() {
             self.sort();
         }
@@ -313,8 +343,16 @@ impl<'a> Builder<'a> {
             while self.under_way.len() >= UNDER_WAY {
                 self.settle().await?;
             }
-            let outcome = load(self.node, self.building.clone(), entries, others, None);
-            self.under_way.push_back(UnderWay { run: run.clone(), outcome });
+            match &self.destination {
+                Destination::Load(building) => {
+                    let outcome = load(self.node, building.clone(), entries, others, None);
+                    self.under_way.push_back(UnderWay { run: run.clone(), outcome });
+                }
+                Destination::Transaction => {
+                    let written = Box::pin(insert(txn, entries, others)).await;
+                    written.map_err(|error| self.write_error(error, &run))?;
+                }
+            }
         }
         Ok(())
     }
@@ -329,15 +367,14 @@ impl<'a> Builder<'a> {
     /// Waits for the oldest chunk under way.
     async fn settle(&mut self) -> Result<()> {
         let Some(UnderWay { run, outcome }) = self.under_way.pop_front() else { return Ok(()) };
-        match outcome.await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(TxnError::Exists { key })) => {
-                let entry = run.parts.iter().find_map(|part| part.find(&key)).expect("it is one of the keys");
-                Err(self.duplicate(entry, &run))
-            }
-            Ok(Err(error)) => Err(error.into()),
-            Err(_) => Err(stopping()),
-        }
+        outcome.await.map_err(|_| stopping())?.map_err(|error| self.write_error(error, &run))
+    }
+
+    /// Converts an error from writing entries of `run`.
+    fn write_error(&self, error: TxnError, run: &Run) -> SqlError {
+        let TxnError::Exists { key } = &error else { return error.into() };
+        let entry = run.parts.iter().find_map(|part| part.find(key)).expect("it is one of the keys");
+        self.duplicate(entry, run)
     }
 
     /// The row that an entry is of.

@@ -1,5 +1,6 @@
 //! CHECK constraints of tables: adding them, with a look at the rows that are there, and dropping them.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,6 +37,39 @@ impl Rows {
             reverse: false,
         });
         Ok(Rows { layout, left, at: txn.newest().await? })
+    }
+
+    /// Returns whether the latest rows of a locked table differ from those in the transaction's
+    /// snapshot. Scans the table twice, and holds one chunk of each scan in memory.
+    pub async fn changed_since_snapshot(table: &TableDesc, txn: &mut Txn) -> Result<bool> {
+        let (mut latest, mut seen) = (Rows::of(table, txn).await?, Rows::of(table, txn).await?);
+        seen.at = txn.read_ts().await?;
+        let (mut latest_rows, mut seen_rows) = (VecDeque::new(), VecDeque::new());
+        loop {
+            let row = latest.next_encoded(txn, &mut latest_rows).await?;
+            if row != seen.next_encoded(txn, &mut seen_rows).await? {
+                return Ok(true);
+            }
+            if row.is_none() {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Returns the next key and value, scanning another chunk into `buffer` if it is empty.
+    async fn next_encoded(&mut self, txn: &mut Txn, buffer: &mut VecDeque<(Bytes, Bytes)>) -> Result<Option<(Bytes, Bytes)>> {
+        while let Some(scan) = self.left.take_if(|_| buffer.is_empty()) {
+            let before = txn.look_at(self.at, false);
+            let next = txn
+                .scan(&scan, &mut |key, value| {
+                    buffer.push_back((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                    true
+                })
+                .await;
+            txn.look_back(before);
+            self.left = next?.map(|start| Scan { start, ..scan });
+        }
+        Ok(buffer.pop_front())
     }
 
     /// Whether there is one.

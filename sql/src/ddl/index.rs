@@ -7,14 +7,18 @@
 //! transaction of its own) and taken off the list by the transaction that publishes the descriptor:
 //! after a crash or a rollback the collector removes what was built. Afterwards the transaction
 //! refreshes past the build, so that it can use the index itself.
+//!
+//! A REPEATABLE READ transaction cannot refresh, so it writes the entries as its own writes
+//! instead. They describe the latest committed rows. If its snapshot shows other rows, its queries
+//! do not use the new index, like those of PostgreSQL with an index marked `indcheckxmin`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_txn::{Isolation, LockStrength, Txn, TxnOptions};
+use cairn_txn::{Isolation, LockStrength, Txn, TxnError, TxnOptions};
 
-use super::builder::Builder;
+use super::builder::{Builder, Destination};
 use super::constraint::Rows;
 use super::rewrite::NewValues;
 use super::{Ddl, SchemaChanges, exists, garbage, not_a, object_lock};
@@ -92,19 +96,32 @@ impl Ddl<'_> {
         if new.is_partitioned() {
             return Ok(());
         }
-        // Nobody else writes there until the commit: so most indexes of a new schema cost nothing but their description.
-        let mut has_rows = Rows::of(old, self.txn).await?.has_some(self.txn).await?;
-        if !has_rows && self.isolation == Isolation::RepeatableRead {
-            // It goes on to see rows that have been deleted since its snapshot.
-            let mut seen = Rows::of(old, self.txn).await?;
-            seen.at = self.txn.read_ts().await?;
-            has_rows = seen.has_some(self.txn).await?;
+        let ids: Vec<Oid> = positions.iter().map(|position| new.indexes[*position].id).collect();
+        let has_fixed_snapshot = self.isolation == Isolation::RepeatableRead;
+        // A rewrite with new values makes the latest rows visible, as it does in PostgreSQL. Any
+        // other build must not change the rows that the transaction sees.
+        if has_fixed_snapshot
+            && !ids.is_empty()
+            && values.is_empty()
+            && Box::pin(Rows::changed_since_snapshot(old, self.txn)).await?
+        {
+            if positions.contains(&0) {
+                let reason = "could not serialize access due to concurrent update".to_owned();
+                let error = SqlError::from(TxnError::Retry { reason, key: None, other_session: None });
+                return Err(error
+                    .detail(format!("Table \"{}\" must be rewritten, but has changed since the snapshot.", old.name))
+                    .hint("Lock the table before the transaction's first query, or use READ COMMITTED."));
+            }
+            self.changes.indexes_after_snapshot.extend(&ids);
         }
-        if !has_rows {
+        // Nobody else writes there until the commit: so most indexes of a new schema cost nothing but their description.
+        if !Rows::of(old, self.txn).await?.has_some(self.txn).await? {
             return Ok(());
         }
-        let ids: Vec<Oid> = positions.iter().map(|position| new.indexes[*position].id).collect();
-        let building = begin_building(self.node, self.txn, self.changes, &ids).await?;
+        let destination = match has_fixed_snapshot {
+            true => Destination::Transaction,
+            false => Destination::Load(begin_building(self.node, self.txn, self.changes, &ids).await?),
+        };
         let from: Vec<Option<usize>> =
             new.columns.iter().map(|c| old.columns.iter().position(|o| o.attnum == c.attnum)).collect();
         let hidden = new.columns.iter().position(|c| c.hidden);
@@ -112,7 +129,7 @@ impl Ddl<'_> {
         let needed = needed(old, new, positions);
         let read: Vec<usize> = needed.iter().filter_map(|c| from[*c]).collect();
         let what = (positions, &needed[..]);
-        let mut builder = Builder::new(self.node, new, what, building, self.memory, self.eval);
+        let mut builder = Builder::new(self.node, new, what, destination, self.memory, self.eval);
         let mut rows = match values.order {
             Some(index) => WholeTable::open_by(self.txn, old, &read, index).await?,
             None => WholeTable::open(self.txn, self.node, old, &read).await?,
@@ -141,9 +158,9 @@ impl Ddl<'_> {
                 made = values.renew(self, (old, &read, &batch), (new, &needed, &made)).await?;
             }
             check_nulls(new, &needed, &made, &self.eval.text)?;
-            builder.add(made).await?;
+            builder.add(self.txn, made).await?;
         }
-        builder.finish().await?;
+        builder.finish(self.txn).await?;
         let is_late =
             |position: &usize| new.indexes[*position].late.is_some() && !new.indexes[*position].unique;
         let late = positions.iter().copied().filter(is_late);
@@ -155,17 +172,10 @@ impl Ddl<'_> {
         for position in overlapping {
             self.check_overlaps(new, position).await?;
         }
-        match self.isolation {
-            Isolation::Serializable => {
-                let now = self.node.db().now().await?;
-                self.txn.refresh_to(now).await?;
-            }
-            // The next statement's snapshot is later.
-            Isolation::ReadCommitted => {}
-            Isolation::RepeatableRead if positions.is_empty() => {}
-            Isolation::RepeatableRead => {
-                return Err(SqlError::unsupported("building an index in a REPEATABLE READ transaction"));
-            }
+        // Under READ COMMITTED, the next statement's snapshot is later than the load.
+        if self.isolation == Isolation::Serializable {
+            let now = self.node.db().now().await?;
+            self.txn.refresh_to(now).await?;
         }
         Ok(())
     }

@@ -85,6 +85,8 @@ pub struct SchemaChanges {
     pub count: u64,
     /// Indexes built by this transaction: being built until it ends.
     pub building: Vec<Arc<Building>>,
+    /// Indexes built from rows that differ from those in this transaction's snapshot.
+    pub indexes_after_snapshot: Vec<Oid>,
     /// States of sequences that this transaction leaves.
     pub leaving: Vec<Arc<Leaving>>,
     /// Indexes that have to be filled once this is committed.
@@ -165,7 +167,7 @@ impl SchemaChanges {
                 (Some(table), Some(ts)) => {
                     let before = catalog.get(*id).filter(|_| !self.laid_out.contains(id));
                     let laid_out_at = before.map_or(ts, |before| before.laid_out_at);
-                    catalog.put(Arc::new(TableDesc { changed_at: ts, laid_out_at, ..(**table).clone() }));
+                    catalog.put(Arc::new(TableDesc { changed_at: ts, laid_out_at, indexes_after_snapshot: Vec::new(), ..(**table).clone() }));
                 }
                 (None, _) => catalog.remove(*id),
             }
@@ -327,6 +329,7 @@ impl Ddl<'_> {
             true => self.list_temporary(&table).await?,
             false => store::write(self.txn, &table).await?,
         }
+        table.indexes_after_snapshot.clone_from(&self.changes.indexes_after_snapshot);
         let table = Arc::new(table);
         self.changes.touched.insert(table.id, Some(table.clone()));
         if self.strength == LockStrength::SchemaChange {

@@ -113,7 +113,7 @@ pub fn match_index(
     let values = settings.values.as_deref();
     let estimator = Estimator { row: Some(columns), values };
     let desc = &table.indexes[index];
-    if desc.is_incomplete {
+    if desc.is_incomplete || table.indexes_after_snapshot.contains(&desc.id) {
         return None;
     }
     let (mut used, mut fraction) = (Vec::new(), 1.0);
