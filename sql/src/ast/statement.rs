@@ -119,6 +119,7 @@ pub enum Statement {
     Copy(Box<Copy>),
     Prepare(Box<Prepare>),
     Execute(Execute),
+    CreateTableAsExecute(Box<CreateTable>, Execute),
     /// DEALLOCATE; `None`: ALL.
     Deallocate(Option<Ident>),
     Declare(Box<Declare>),

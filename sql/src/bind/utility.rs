@@ -114,7 +114,10 @@ impl Binder<'_> {
                     Some(_) => called.columns.iter().map(column).collect(),
                     None => Vec::new(),
                 };
-                Utility::Call { called, args, columns }
+                // A parameter in the place of an OUT argument is never evaluated, so it needs no type.
+                let known = self.params.iter().map(|ty| ty.filter(|ty| ty.kind != TypeKind::Unknown));
+                let parameter_types = known.map(|ty| ty.unwrap_or(Type::new(TypeKind::Text))).collect();
+                Utility::Call { called, args, parameter_types, columns }
             }
             Statement::CreateExtension(create) => Utility::CreateExtension(create.clone()),
             Statement::AlterExtension(alter) => Utility::AlterExtension(alter.clone()),
@@ -181,6 +184,7 @@ impl Binder<'_> {
                 Utility::Prepare { name: prepare.name.clone(), types, statement }
             }
             Statement::Execute(execute) => Utility::Execute(execute.clone()),
+            Statement::CreateTableAsExecute(table, execute) => Utility::CreateTableAsExecute(table.clone(), execute.clone()),
             Statement::Deallocate(name) => Utility::Deallocate(name.clone()),
             Statement::Declare(declare) => {
                 let query = Statement::Query(declare.query.clone());

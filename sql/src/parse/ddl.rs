@@ -155,7 +155,9 @@ impl Parser<'_> {
         self.tablespace()?;
         if self.eat_word("as")? {
             if self.is_word("execute") {
-                return Err(SqlError::unsupported("CREATE TABLE AS EXECUTE").at(self.token.start));
+                let execute = self.execute_clause()?;
+                self.with_data(&mut table)?;
+                return Ok(Statement::CreateTableAsExecute(Box::new(table), execute));
             }
             self.query_of_table(&mut table)?;
         } else if !table.names.is_empty() {
@@ -167,6 +169,11 @@ impl Parser<'_> {
     /// `query [WITH [NO] DATA]`
     pub(super) fn query_of_table(&mut self, table: &mut CreateTable) -> Result<()> {
         table.query = Some(Box::new(self.query()?));
+        self.with_data(table)
+    }
+
+    /// `[WITH [NO] DATA]`
+    fn with_data(&mut self, table: &mut CreateTable) -> Result<()> {
         table.no_data = self.eat_words(&["with", "no", "data"])?;
         if !table.no_data {
             self.eat_words(&["with", "data"])?;

@@ -464,10 +464,15 @@ impl Parser<'_> {
 
     /// EXECUTE.
     pub(super) fn execute(&mut self) -> Result<Statement> {
+        self.execute_clause().map(Statement::Execute)
+    }
+
+    /// `EXECUTE name [(argument, …)]`
+    pub(super) fn execute_clause(&mut self) -> Result<Execute> {
         self.advance()?;
         let name = self.ident()?;
         let args = if self.is("(") { self.parenthesized(Parser::expr)? } else { Vec::new() };
-        Ok(Statement::Execute(Execute { name, args }))
+        Ok(Execute { name, args })
     }
 
     /// DEALLOCATE.

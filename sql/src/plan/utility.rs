@@ -125,6 +125,8 @@ pub enum Utility {
     },
     /// EXECUTE: the arguments, which the session coerces with [`super::bind_arguments`].
     Execute(ast::Execute),
+    /// CREATE TABLE AS EXECUTE. The session supplies the query and binds the statement.
+    CreateTableAsExecute(Box<ast::CreateTable>, ast::Execute),
     /// DEALLOCATE; `None`: ALL.
     Deallocate(Option<Ident>),
     Declare {
@@ -148,6 +150,7 @@ pub enum Utility {
     Call {
         called: Arc<Called>,
         args: Vec<Scalar>,
+        parameter_types: Vec<Type>,
         columns: Vec<OutputColumn>,
     },
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use cairn_txn::{LockStrength, TxnError, unless_canceled};
 
+use super::fill::QueryInputs;
 use super::{ResultSink, Session};
 use crate::ast::{AlterAction, AlterTable};
 use crate::catalog::{Catalog, Oid};
@@ -105,7 +106,7 @@ impl Session {
             txn.options.lock_timeout = Some(wait);
             txn.txn.set_lock_timeout(Some(wait));
             let outcome = match step {
-                Step::Change(utility) => self.change_schema(utility, sink).await,
+                Step::Change(utility) => self.change_schema(utility, &QueryInputs::default(), sink).await,
                 Step::Complete(filled) => self.complete_index(filled).await,
                 Step::Outlast(table) => {
                     txn.lock_relation(table, LockStrength::SchemaChange).await.map(|()| String::new())

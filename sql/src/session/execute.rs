@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use super::Session;
+use super::{Session, Work};
 use super::plan_cache::Compiled;
 use super::portal::{Prepared, no_statement};
 use super::run::TRIES;
-use crate::ast::Execute;
+use crate::ast::{CreateTable, Execute, Statement};
 use crate::catalog::cache::CatalogView;
 use crate::expr::program::evaluate_constant;
 use crate::plan::plain::is_plain;
 use crate::plan::{Planned, bind_arguments};
 use crate::types::{Datum, Type};
-use crate::{Result, SqlError};
+use crate::{Result, SqlError, SqlState};
 
 impl Session {
     /// The prepared query that EXECUTE names, and its present plan.
@@ -25,6 +25,20 @@ impl Session {
             Planned::Query(_) => Ok((prepared, compiled)),
             Planned::Utility(_) => Err(SqlError::unsupported("EXECUTE of a utility statement")),
         }
+    }
+
+    /// Turns CREATE TABLE AS EXECUTE into a CREATE TABLE AS of the prepared query, with the
+    /// arguments as its parameters. Fails with 42809 if the prepared statement is not a query.
+    pub(super) async fn plan_table_as_execute(&mut self, table: &CreateTable, execute: &Execute, work: Work) -> Result<(Arc<Compiled>, Work)> {
+        let (prepared, compiled) = self.executed(execute).await?;
+        let Some(Statement::Query(query)) = prepared.statement.as_deref() else {
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "prepared statement is not a SELECT"));
+        };
+        let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
+        let table = CreateTable { query: Some(query.clone()), ..table.clone() };
+        let statement = Arc::new(Statement::CreateTable(Box::new(table)));
+        let compiled = self.compile_as_told(&statement, &prepared.types).await?;
+        Ok((compiled, Work { statement, params, ..work }))
     }
 
     /// PREPARE in a transaction keeps the tables as they are until that ends.

@@ -15,10 +15,19 @@ use crate::plan::{QueryPlan, Rules};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
+/// What the query of a CREATE TABLE AS reads besides tables.
+#[derive(Clone, Default)]
+pub(super) struct QueryInputs {
+    /// Values of its parameters, or of the variables of the routine that runs it.
+    pub params: Arc<[Datum]>,
+    /// Carries the transition tables of the trigger that runs it.
+    pub meters: Meters,
+}
+
 impl Session {
     /// Writes the rows of a query into a table that this transaction has made or emptied; returns how many. The table has
     /// the query's columns, then perhaps a hidden row id.
-    pub(super) async fn fill_table(&mut self, table: &Arc<TableDesc>, query: &Arc<QueryPlan>) -> Result<u64> {
+    pub(super) async fn fill_table(&mut self, table: &Arc<TableDesc>, query: &Arc<QueryPlan>, inputs: &QueryInputs) -> Result<u64> {
         let executable = Executable::new(query)?;
         let version = self.derived().version;
         if !self.lock_tables(&executable, version, true).await? {
@@ -27,7 +36,7 @@ impl Session {
                 "a table was changed meanwhile; try again",
             ));
         }
-        let mut eval = self.eval_context(Arc::new([]), query.slots);
+        let mut eval = self.eval_context(inputs.params.clone(), query.slots);
         let memory = self.memory();
         let writer = TableWriter::new(table.clone(), &Rules::default())?;
         let (mut bulk, mut state) = (Bulk::default(), WriteState::new(false));
@@ -42,7 +51,7 @@ impl Session {
         {
             bulk.load_with(Filling::begin(&self.node, &mut txn.txn, &mut txn.changes, table).await?);
         }
-        let mut operator = executable.root.open(&Meters::default());
+        let mut operator = executable.root.open(&inputs.meters);
         let mut count = 0;
         while let Some(batch) = self.next_batch(&executable, &mut *operator, &mut eval, &memory).await? {
             let mut row_id = self.node.new_row_ids(batch.len() as u64).await?;

@@ -224,9 +224,10 @@ impl Compiled {
         match &self.planned {
             Planned::Query(plan) => &plan.parameter_types,
             Planned::Utility(utility) => match &**utility {
-                Utility::Explain { plan: Planned::Query(plan), .. } | Utility::Declare { plan, .. } => {
-                    &plan.parameter_types
+                Utility::Explain { .. } | Utility::Declare { .. } | Utility::CreateTable(_) => {
+                    self.planned.query().map_or(&[][..], |plan| &plan.parameter_types[..])
                 }
+                Utility::Call { parameter_types, .. } => parameter_types,
                 _ => &[],
             },
         }

@@ -253,6 +253,7 @@ fn is_repeatable(statement: &Statement) -> bool {
             | S::SetConstraints(_)
             | S::LockTable(_)
             | S::CreateTable(_)
+            | S::CreateTableAsExecute(..)
             | S::DropTable(_)
             | S::CreateIndex(_)
             | S::DropIndex(_)

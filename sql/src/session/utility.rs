@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::aside::{detaches_aside, gives_way};
 use super::describe::plan_column;
 use super::explain::{explain, explain_document};
+use super::fill::QueryInputs;
 use super::plan_cache::{Compiled, Executable};
 use super::portal::{no_statement, utility_of};
 use super::role::is_identity;
@@ -231,6 +232,10 @@ impl Session {
                 let fetch = Fetch { described: simple, ..Fetch::ALL };
                 let (tag, _) = self.run_query(&compiled, &prepared, params, fetch, sink).await?;
                 tag.unwrap_or_default()
+            }
+            Utility::CreateTableAsExecute(table, execute) => {
+                let (compiled, work) = Box::pin(self.plan_table_as_execute(table, execute, work)).await?;
+                Box::pin(self.schema_change_as_bound(&compiled, &work, sink)).await?
             }
             Utility::Deallocate(name) => match name {
                 Some(name) if !self.statements.remove(&name.name) => {
@@ -495,6 +500,10 @@ impl Session {
             Planned::Query(plan) => (plan, params.clone()),
             Planned::Utility(utility) => {
                 let Utility::Execute(execute) = &**utility else {
+                    // PostgreSQL would run the statement.
+                    if options.analyze && (planned.query().is_some() || matches!(**utility, Utility::CreateTableAsExecute(..))) {
+                        return Err(SqlError::unsupported("EXPLAIN ANALYZE of a utility statement"));
+                    }
                     return Ok(vec!["Utility statements have no plan structure".into()]);
                 };
                 let (prepared, compiled) = self.executed(execute).await?;
@@ -554,14 +563,21 @@ impl Session {
         let (mut compiled, mut tries) = (compiled.clone(), 0);
         loop {
             let utility = utility_of(&compiled).expect("it was one before");
-            match self.schema_change(utility, sink).await {
+            let outcome = if matches!(utility, Utility::CreateTable(_)) {
+                let inputs = QueryInputs { params: work.params.clone(), ..QueryInputs::default() };
+                Box::pin(self.change_schema(utility, &inputs, sink)).await
+            } else {
+                self.schema_change(utility, sink).await
+            };
+            match outcome {
                 // What has changed is locked by now.
                 Err(error) if error.fields().stale && tries < TRIES && !self.routines.is_final() => {
                     tries += 1
                 }
                 outcome => return outcome,
             }
-            compiled = self.compile_statement(&work.statement, &[], None).await?;
+            let types = compiled.parameter_types().to_vec();
+            compiled = self.compile_as_told(&work.statement, &types).await?;
         }
     }
 
@@ -574,13 +590,14 @@ impl Session {
         if gives_way(utility) {
             return Box::pin(self.change_aside(utility, sink)).await;
         }
-        self.change_schema(utility, sink).await
+        self.change_schema(utility, &QueryInputs::default(), sink).await
     }
 
     /// The same with others waiting for it as long as it takes, run again after conflicts where that can help.
     pub(super) async fn change_schema(
         &mut self,
         utility: &Utility,
+        inputs: &QueryInputs,
         sink: &mut dyn ResultSink,
     ) -> Result<String> {
         self.ensure_transaction();
@@ -598,7 +615,7 @@ impl Session {
         loop {
             // It may have changed the catalog when it fails, as when CREATE TABLE AS fills the table.
             self.keep_beginning();
-            let error = match self.try_schema_change(utility, sink).await {
+            let error = match self.try_schema_change(utility, inputs, sink).await {
                 Ok(tag) => {
                     self.txn.as_deref_mut().expect("it ran in one").statements += 1;
                     Box::pin(self.apply_effects()).await?;
@@ -642,7 +659,7 @@ impl Session {
         }
     }
 
-    async fn try_schema_change(&mut self, utility: &Utility, sink: &mut dyn ResultSink) -> Result<String> {
+    async fn try_schema_change(&mut self, utility: &Utility, inputs: &QueryInputs, sink: &mut dyn ResultSink) -> Result<String> {
         // With its triggers and with the query that fills a table: after a conflict all of that is done again.
         self.txn.as_deref_mut().expect("the caller opened one").txn.begin_statement().await?;
         // Of a table that is written anew nobody could tell any more that its rows were collected.
@@ -758,7 +775,7 @@ impl Session {
             Some((table, query)) => {
                 let rows = match table.kind {
                     RelationKind::MaterializedView => Box::pin(self.fill_view(&table, Some(query))).await?,
-                    _ => self.fill_table(&table, &query).await?,
+                    _ => self.fill_table(&table, &query, inputs).await?,
                 };
                 format!("SELECT {rows}")
             }
@@ -775,7 +792,7 @@ impl Session {
         let (saved, caller) = (self.settings.save(), self.act_as(view.owner));
         let was_restricted = std::mem::replace(&mut self.effects.lock().is_restricted, true);
         let filled = match query {
-            Some(query) => self.fill_table(view, &query).await,
+            Some(query) => self.fill_table(view, &query, &QueryInputs::default()).await,
             None => self.refill(view).await,
         };
         let filled = match filled {
@@ -798,7 +815,7 @@ impl Session {
         let reader = CatalogView { catalog: reader, search_path: Arc::new([]) };
         let query = plan_view(view, &reader, &settings)?;
         self.check_rights(&query.needs)?;
-        self.fill_table(view, &query).await
+        self.fill_table(view, &query, &QueryInputs::default()).await
     }
 
     /// Runs the triggers of TRUNCATE.

@@ -486,7 +486,7 @@ impl Session {
                 self.run_frame(&mut frame).await?;
                 Ok(None)
             }
-            Utility::Call { called, args, columns } => {
+            Utility::Call { called, args, columns, .. } => {
                 let mut eval = self.eval_context(params.clone(), 0);
                 let values = self.procedure_arguments(&mut eval, args).await?;
                 let returned = self.call_procedure(called.clone(), values, is_atomic).await?;

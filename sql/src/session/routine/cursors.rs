@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use super::frame::Frame;
+use super::rows::{Output, Rows};
 use crate::ast::{self, Ident, Statement};
 use crate::catalog::system::CursorEntry;
-use crate::plan::Planned;
+use crate::plan::variables::RowsTable;
+use crate::plan::{OutputColumn, Planned};
 use crate::plpgsql::{Destination, Movement, Source};
 use crate::session::{Session, Work};
-use crate::types::Datum;
+use crate::types::{Datum, Field};
 use crate::{Result, SqlError, SqlState};
 
 /// The name of a cursor that is opened for a variable bound to its query.
@@ -43,7 +45,13 @@ impl Session {
             let message = format!("cursor \"{name}\" already in use");
             return Err(SqlError::new(SqlState::DUPLICATE_CURSOR, message));
         }
-        let (rows, _) = self.open_source(frame, source, true).await?;
+        let (mut rows, _) = self.open_source(frame, source, true).await?;
+        let is_complete = rows.running.is_none() && !rows.columns.is_empty();
+        if is_complete {
+            rows = Box::pin(self.scan_result(frame, rows)).await?;
+        }
+        // A cursor cannot restart a plan that reads buffered rows, so it must keep what it has read.
+        let scroll = scroll.or((is_complete || !frame.tables.is_empty()).then_some(true));
         let Some(running) = rows.running else {
             return Err(SqlError::new(SqlState(*b"42P11"), "cannot open query as cursor"));
         };
@@ -60,6 +68,26 @@ impl Session {
         self.add_cursor(entry, &plan, running, scroll);
         frame.put(slot, Datum::text(name));
         Ok(())
+    }
+
+    /// Opens a scan over the result of a statement that has run to completion, such as INSERT with
+    /// RETURNING, SHOW or EXPLAIN. A cursor can only read from a plan.
+    async fn scan_result(&mut self, frame: &mut Frame, rows: Rows) -> Result<Rows> {
+        let kinds = rows.columns.iter().map(|column| column.ty.kind).collect();
+        let mut output = Box::new(Output::new(kinds, self.memory()));
+        for row in rows.ready {
+            if output.push(&row) {
+                self.put_away(&mut output)?;
+            }
+        }
+        let buffer = Arc::new(self.finish_output(output)?);
+        let column = |field: &Field| OutputColumn { name: field.name.clone(), ty: field.ty, source: (0, 0) };
+        let table = RowsTable { name: "result".into(), number: usize::MAX, schema: rows.columns.iter().map(column).collect() };
+        let ready = self.prepare_scan(&table)?;
+        let transition_tables = std::mem::replace(&mut frame.tables, vec![(table, buffer)]);
+        let opened = self.open_as(frame, 0, &ready, Arc::new([]), true).await;
+        frame.tables = transition_tables;
+        Ok(opened?.0)
     }
 
     fn cursor_name(&self, frame: &Frame, slot: usize) -> Result<String> {

@@ -16,7 +16,7 @@ use crate::catalog::{Oid, TableDesc, TriggerDesc};
 use crate::expr::{Called, Program, Scalar};
 use crate::func::Volatility;
 use crate::parse::{self, BodyExpression};
-use crate::plan::variables::{Variable, Variables};
+use crate::plan::variables::{RowsTable, Variable, Variables};
 use crate::plan::{self, with_stack};
 use crate::plpgsql::sql::value_of;
 use crate::plpgsql::{Fragment, Slot, compile_called, compile_inline, trigger_variables};
@@ -254,6 +254,16 @@ impl Session {
             records: Vec::new(),
             environment,
         })
+    }
+
+    /// Plans a scan of all rows of `table`, whose name must not need quoting.
+    pub(super) fn prepare_scan(&mut self, table: &RowsTable) -> Result<Ready> {
+        let text = format!("TABLE {}", table.name);
+        let statement = parse::parse_one(&text)?.expect("the text is not empty").statement;
+        let variables = Arc::new(Variables { tables: vec![table.clone()], ..Variables::default() });
+        let compiled = Mutex::new(self.plan_inside(&statement, Some(variables), &[])?);
+        let environment = self.derived().environment.clone();
+        Ok(Ready { program: None, statement: Some((statement, compiled)), given: None, records: Vec::new(), environment })
     }
 
     /// Plans a statement anew, as its tables have changed or grown.

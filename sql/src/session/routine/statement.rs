@@ -9,13 +9,14 @@ use super::frame::Frame;
 use super::prepare::Ready;
 use super::rows::{Output, Rows, fields};
 use super::run::in_statement;
-use crate::ast::Statement;
+use crate::ast::{Execute, Statement};
 use crate::catalog::TableDesc;
 use crate::exec::{Memory, Meters};
 use crate::expr::EvalContext;
 use crate::plan::{OutputColumn, Planned, Utility};
+use crate::session::fill::QueryInputs;
 use crate::session::plan_cache::Compiled;
-use crate::session::portal::Running;
+use crate::session::portal::{Running, utility_of};
 use crate::session::run::read_only;
 use crate::session::{Format, ResultSink, Session, Severity, Work};
 use crate::types::{Datum, Field, TextContext, Type};
@@ -55,6 +56,15 @@ impl Session {
         let mut compiled = compiled.lock().clone();
         if !self.is_of_size(&compiled) {
             compiled = self.plan_again(frame, scope, ready)?;
+        }
+        if let Planned::Utility(utility) = &compiled.planned {
+            match &**utility {
+                Utility::CreateTable(new) if new.query.is_some() && new.view.is_none() => {
+                    return Ok((Rows::none(), self.create_table_as(frame, scope, ready, params).await?));
+                }
+                Utility::Execute(execute) if is_cursor => return self.open_prepared(frame, execute).await,
+                _ => {}
+            }
         }
         if let Some(query) = compiled.planned.query() {
             self.check_rights(&query.needs)?;
@@ -104,12 +114,8 @@ impl Session {
             self.apply_effects().await?;
             return Ok((Rows { columns, ready: found, ..Rows::none() }, count));
         }
-        let mut meters = Meters::default();
-        for (table, rows) in &frame.tables {
-            meters = meters.with_rows(table.number, rows.clone());
-        }
         let mut running = Box::new(Running {
-            operator: executable.root.open(&meters),
+            operator: executable.root.open(&transition_tables(frame)),
             compiled: compiled.clone(),
             eval,
             memory: self.memory(),
@@ -139,6 +145,34 @@ impl Session {
         }
         self.apply_effects().await?;
         Ok((Rows { columns, ready: rows, ..Rows::none() }, count))
+    }
+
+    /// Opens the statement that EXECUTE names for a cursor.
+    fn open_prepared<'a>(&'a mut self, frame: &'a mut Frame, execute: &'a Execute) -> BoxFuture<'a, Result<(Rows, u64)>> {
+        Box::pin(async move {
+            let (prepared, compiled) = self.executed(execute).await?;
+            let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
+            let statement = prepared.statement.as_deref().expect("it has a plan").clone();
+            let types: Vec<_> = prepared.types.iter().copied().map(Some).collect();
+            let ready = self.prepare_dynamic(statement, &types)?;
+            self.open_as(frame, 0, &ready, params, true).await
+        })
+    }
+
+    /// Runs CREATE TABLE AS with the routine's variables and transition tables, and returns the
+    /// number of rows. It is planned each time, because the routine may have recreated its sources.
+    fn create_table_as<'a>(&'a mut self, frame: &'a mut Frame, scope: usize, ready: &'a Ready, params: Arc<[Datum]>) -> BoxFuture<'a, Result<u64>> {
+        Box::pin(async move {
+            self.node.catch_up(&self.cancel).await?;
+            let compiled = self.plan_again(frame, scope, ready)?;
+            self.check_rights(&compiled.planned.query().expect("CREATE TABLE AS has a query").needs)?;
+            let utility = utility_of(&compiled).expect("CREATE TABLE AS is a utility statement");
+            let inputs = QueryInputs { params, meters: transition_tables(frame) };
+            let tag = self.change_schema(utility, &inputs, &mut Collected::default()).await?;
+            let count = tag.strip_prefix("SELECT ").and_then(|count| count.parse().ok());
+            self.refresh(frame);
+            Ok(count.unwrap_or(0))
+        })
     }
 
     /// The next row.
@@ -290,6 +324,12 @@ impl Session {
         let count = sink.tag.rsplit(' ').next().and_then(|count| count.parse().ok());
         Ok(Outcome { columns: sink.columns, count: count.unwrap_or(sink.rows.len() as u64), rows: sink.rows })
     }
+}
+
+/// Makes a trigger's transition tables available to the operators of a plan.
+fn transition_tables(frame: &Frame) -> Meters {
+    let tables = frame.tables.iter();
+    tables.fold(Meters::default(), |meters, (table, rows)| meters.with_rows(table.number, rows.clone()))
 }
 
 /// What a utility statement would have sent to the client.
