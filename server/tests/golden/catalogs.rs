@@ -22,7 +22,7 @@ const CATALOGS: [(&str, usize); 5] = [
     ("SELECT *, aggfnoid::oid, aggtransfn::oid FROM pg_aggregate WHERE aggfnoid::oid < 8000", 140),
     (
         "SELECT oid, typinput::oid, typinput, typoutput, typreceive, typsend, typmodin, typmodout, typanalyze, typsubscript
-        FROM pg_type WHERE oid < 8000",
+        FROM pg_type WHERE oid < 8000 AND typrelid = 0",
         140,
     ),
 ];

@@ -184,7 +184,9 @@ impl Binder<'_> {
                 Utility::Prepare { name: prepare.name.clone(), types, statement }
             }
             Statement::Execute(execute) => Utility::Execute(execute.clone()),
-            Statement::CreateTableAsExecute(table, execute) => Utility::CreateTableAsExecute(table.clone(), execute.clone()),
+            Statement::CreateTableAsExecute(table, execute) => {
+                Utility::CreateTableAsExecute(table.clone(), execute.clone())
+            }
             Statement::Deallocate(name) => Utility::Deallocate(name.clone()),
             Statement::Declare(declare) => {
                 let query = Statement::Query(declare.query.clone());

@@ -216,6 +216,8 @@ struct StoredDatabase {
     connection_limit: Option<i32>,
     #[prost(message, repeated, tag = "4")]
     settings: Vec<StoredSetting>,
+    #[prost(string, optional, tag = "5")]
+    plpgsql_comment: Option<String>,
 }
 
 /// A setting with which sessions begin.
@@ -735,6 +737,7 @@ impl From<&DatabaseDesc> for StoredDatabase {
             is_template: database.is_template,
             refuses_connections: !database.allows_connections,
             connection_limit: (database.connection_limit >= 0).then_some(database.connection_limit),
+            plpgsql_comment: database.plpgsql_comment.clone(),
             settings: settings.collect(),
         }
     }
@@ -746,6 +749,7 @@ impl From<StoredDatabase> for DatabaseDesc {
         DatabaseDesc {
             is_template: stored.is_template,
             allows_connections: !stored.refuses_connections,
+            plpgsql_comment: stored.plpgsql_comment,
             connection_limit: stored.connection_limit.unwrap_or(-1),
             settings: settings.collect(),
         }

@@ -21,6 +21,9 @@ pub struct DatabaseDesc {
     pub connection_limit: i32,
     /// Settings with which sessions begin, for one role or all (0): role, name, value.
     pub settings: Vec<(Oid, String, String)>,
+    /// The comment on extension `plpgsql`, which has no descriptor. `None` means the default
+    /// comment; an empty string means no comment.
+    pub plpgsql_comment: Option<String>,
 }
 
 impl Default for DatabaseDesc {
@@ -30,6 +33,7 @@ impl Default for DatabaseDesc {
             allows_connections: true,
             connection_limit: -1,
             settings: Vec::new(),
+            plpgsql_comment: None,
         }
     }
 }

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-
 use super::column::{column_position, duplicate_column, remove_column};
 use super::inheritance::is_for_child;
 use super::partition::FINALIZE;

@@ -57,7 +57,11 @@ impl Rows {
     }
 
     /// Returns the next key and value, scanning another chunk into `buffer` if it is empty.
-    async fn next_encoded(&mut self, txn: &mut Txn, buffer: &mut VecDeque<(Bytes, Bytes)>) -> Result<Option<(Bytes, Bytes)>> {
+    async fn next_encoded(
+        &mut self,
+        txn: &mut Txn,
+        buffer: &mut VecDeque<(Bytes, Bytes)>,
+    ) -> Result<Option<(Bytes, Bytes)>> {
         while let Some(scan) = self.left.take_if(|_| buffer.is_empty()) {
             let before = txn.look_at(self.at, false);
             let next = txn

@@ -53,6 +53,7 @@ impl Ddl<'_> {
             allows_connections: new.options.allows_connections.unwrap_or(true),
             connection_limit: new.options.connection_limit.unwrap_or(-1),
             settings: Vec::new(),
+            plpgsql_comment: source.database.as_ref().and_then(|source| source.plpgsql_comment.clone()),
         };
         let described = namespace(id, 0, name, RelationKind::Database, owner.id);
         Box::pin(self.copy_database(source.id, TableDesc { database: Some(database), ..described })).await

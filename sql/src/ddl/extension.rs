@@ -105,6 +105,16 @@ impl Ddl<'_> {
         self.drop_objects(&roots, drop.cascade).await
     }
 
+    /// COMMENT ON EXTENSION plpgsql, which dumps of older PostgreSQL versions contain.
+    pub(super) async fn comment_on_plpgsql(&mut self, text: Option<String>) -> Result<()> {
+        self.acting.must_be_superuser("must be owner of extension plpgsql")?;
+        let database = self.lock(self.database).await?.ok_or_else(|| no_extension(BUILT_IN.name))?;
+        let mut changed = (*database).clone();
+        changed.database.get_or_insert_default().plpgsql_comment = Some(text.unwrap_or_default());
+        self.put(changed).await?;
+        Ok(())
+    }
+
     pub(super) fn find_extension(&self, name: &str) -> Option<Arc<TableDesc>> {
         self.catalog().extensions().find(|extension| extension.name == name).cloned()
     }

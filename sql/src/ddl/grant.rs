@@ -13,6 +13,7 @@ use crate::ast::{
 };
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::event_trigger::EventTriggerDesc;
+use crate::catalog::extension::BUILT_IN;
 use crate::catalog::privilege::{
     Dependent, FutureRights, Granted, Rights, default_list, grant, is_circular, revoke, sort,
 };
@@ -370,6 +371,10 @@ impl Ddl<'_> {
     pub async fn comment(&mut self, comment: &Comment) -> Result<()> {
         if let Commented::Role(role) = &comment.on {
             return self.comment_on_role(role, comment.text.clone()).await;
+        }
+        if matches!(&comment.on, Commented::Object(ObjectKind::Extension, name) if name.name == BUILT_IN.name)
+        {
+            return self.comment_on_plpgsql(comment.text.clone()).await;
         }
         let ObjectRef { object, part } = self.commented(&comment.on)?;
         let Some(object) = self.lock_own(object).await? else { return Ok(()) };

@@ -109,7 +109,10 @@ impl Ddl<'_> {
                 let reason = "could not serialize access due to concurrent update".to_owned();
                 let error = SqlError::from(TxnError::Retry { reason, key: None, other_session: None });
                 return Err(error
-                    .detail(format!("Table \"{}\" must be rewritten, but has changed since the snapshot.", old.name))
+                    .detail(format!(
+                        "Table \"{}\" must be rewritten, but has changed since the snapshot.",
+                        old.name
+                    ))
                     .hint("Lock the table before the transaction's first query, or use READ COMMITTED."));
             }
             self.changes.indexes_after_snapshot.extend(&ids);

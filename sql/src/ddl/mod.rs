@@ -167,7 +167,12 @@ impl SchemaChanges {
                 (Some(table), Some(ts)) => {
                     let before = catalog.get(*id).filter(|_| !self.laid_out.contains(id));
                     let laid_out_at = before.map_or(ts, |before| before.laid_out_at);
-                    catalog.put(Arc::new(TableDesc { changed_at: ts, laid_out_at, indexes_after_snapshot: Vec::new(), ..(**table).clone() }));
+                    catalog.put(Arc::new(TableDesc {
+                        changed_at: ts,
+                        laid_out_at,
+                        indexes_after_snapshot: Vec::new(),
+                        ..(**table).clone()
+                    }));
                 }
                 (None, _) => catalog.remove(*id),
             }

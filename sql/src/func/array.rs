@@ -27,7 +27,7 @@ fn optional(value: Option<i32>) -> Result<Datum> {
     Ok(value.map_or(Datum::Null, Datum::Int4))
 }
 
-fn is_vector(kind: TypeKind) -> bool {
+pub(super) fn is_vector(kind: TypeKind) -> bool {
     matches!(kind, TypeKind::Int2Vector | TypeKind::OidVector)
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::args::*;
+use super::array::{dimensions, is_vector, shaped};
 use super::math::{float_overflow, out_of_range};
 use super::{Body, Builtin, Kernel, MULTIRANGE};
 use crate::types::builtin::*;
@@ -55,10 +56,14 @@ pub fn cast(from: TypeKind, to: TypeKind) -> Option<Cast> {
             return None;
         }
         let element = cast(from_element, to_element)?;
-        return Some(match element.method {
-            CastMethod::Relabel => Cast { context: element.context, method: CastMethod::Relabel },
-            CastMethod::Call(_) => Cast { context: element.context, method: CastMethod::Call(&TO_ARRAY) },
-        });
+        // An array value records its bounds, which start at 0 for a vector, and its element type,
+        // which decides whether an OID prints as a name.
+        let changes_value = is_vector(from) || from_element.names_objects() || to_element.names_objects();
+        let method = match element.method {
+            CastMethod::Relabel if !changes_value => CastMethod::Relabel,
+            _ => CastMethod::Call(&TO_ARRAY),
+        };
+        return Some(Cast { context: element.context, method });
     }
     if let Some(cast) = CASTS.get(&(from, to)) {
         return Some(*cast);
@@ -166,7 +171,7 @@ static TO_ARRAY: Builtin = Builtin::new(
             }
             _ => Ok(item.clone()),
         });
-        Ok(from.with_items(to, items.collect::<Result<Vec<_>>>()?))
+        Ok(shaped(to, items.collect::<Result<Vec<_>>>()?, &dimensions(&a[0], types[0].kind)))
     }),
 )
 .stable();
@@ -225,11 +230,9 @@ static RELABELS: &[(TypeKind, TypeKind, CastContext)] = &[
     (Name, Varchar, Assignment),
     (Name, Bpchar, Assignment),
     (PgNodeTree, Text, Implicit),
-    (Int2Vector, Int2Array, Implicit),
     (Cidr, Inet, Implicit),
     (Bit, VarBit, Implicit),
     (VarBit, Bit, Implicit),
-    (OidVector, OidArray, Implicit),
 ];
 
 macro_rules! casts {

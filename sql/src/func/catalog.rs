@@ -25,6 +25,13 @@ pub(super) fn source(c: &EvalContext) -> Result<Arc<dyn CatalogSource>> {
     c.session.catalog().ok_or_else(|| SqlError::unsupported("a catalog function here"))
 }
 
+/// `oidvectortypes`: formats each type OID, separated by commas.
+fn type_names(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let names = array(&args[0]).items.iter().map(|ty| format(c, &[ty.clone(), Datum::Null]));
+    let names = names.collect::<Result<Vec<_>>>()?;
+    Ok(Datum::text(names.iter().map(text).collect::<Vec<_>>().join(", ")))
+}
+
 fn string(value: Option<String>) -> Result<Datum> {
     Ok(value.map_or(Datum::Null, Datum::text))
 }
@@ -379,6 +386,7 @@ static DEFINITIONS: &[Builtin] = &[
     Builtin::new("pg_get_viewdef", &[Text, Bool], Text, Body::Context(pretty)).stable(),
     Builtin::new("pg_get_viewdef", &[OID, Int4], Text, Body::Context(wrapped)).stable(),
     Builtin::new("format_type", &[OID, Int4], Text, Body::Context(format)).stable().sees_null(),
+    Builtin::new("oidvectortypes", &[TypeKind::OidVector], Text, Body::Context(type_names)).stable(),
     Builtin::new("pg_get_expr", &[PgNodeTree, OID], Text, Body::Context(expression)).stable(),
     Builtin::new("pg_get_expr", &[PgNodeTree, OID, Bool], Text, Body::Context(expression)).stable(),
     Builtin::new(

@@ -21,6 +21,7 @@ mod fuzzy;
 mod hash;
 mod hstore;
 mod index_property;
+mod information_schema;
 mod json;
 mod large_object;
 mod math;
@@ -304,7 +305,7 @@ impl Builtin {
 /// The operator of a comparison over one type: what sorting, grouping and IN need.
 pub fn comparison_operator(comparison: Comparison, kind: TypeKind) -> Option<&'static Builtin> {
     let kind = match kind {
-        TypeKind::Varchar => TypeKind::Text,
+        TypeKind::Varchar | TypeKind::PgNodeTree => TypeKind::Text,
         TypeKind::Cidr => TypeKind::Inet,
         kind if kind.names_objects() => TypeKind::Oid,
         kind if kind.is_array() && kind != TypeKind::OidVector => TypeKind::AnyArray,

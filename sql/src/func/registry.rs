@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use super::support::{SUPPORT, Support};
 use super::{
     Builtin, array, bits, buckets, catalog, comparison, crypto, datetime, enums, fuzzy, hash, hstore,
-    index_property, json, large_object, math, network, number, range, rights, search, send, session, string,
-    transition, trigonometry, trigram, unaccent, uuid, waiting, word,
+    index_property, information_schema, json, large_object, math, network, number, range, rights, search,
+    send, session, string, transition, trigonometry, trigram, unaccent, uuid, waiting, word,
 };
 use crate::catalog::facts::{FUNCTIONS, Names, OPERATORS};
 use crate::types::{Repr, TypeKind};
@@ -44,6 +44,7 @@ static LISTS: &[&[&[Builtin]]] = &[
     trigonometry::LISTS,
     send::LISTS,
     transition::LISTS,
+    information_schema::LISTS,
 ];
 
 /// What PostgreSQL does not have is numbered from here on, by its place in the lists: another build may number it otherwise.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{Session, Work};
 use super::plan_cache::Compiled;
 use super::portal::{Prepared, no_statement};
 use super::run::TRIES;
+use super::{Session, Work};
 use crate::ast::{CreateTable, Execute, Statement};
 use crate::catalog::cache::CatalogView;
 use crate::expr::program::evaluate_constant;
@@ -29,7 +29,12 @@ impl Session {
 
     /// Turns CREATE TABLE AS EXECUTE into a CREATE TABLE AS of the prepared query, with the
     /// arguments as its parameters. Fails with 42809 if the prepared statement is not a query.
-    pub(super) async fn plan_table_as_execute(&mut self, table: &CreateTable, execute: &Execute, work: Work) -> Result<(Arc<Compiled>, Work)> {
+    pub(super) async fn plan_table_as_execute(
+        &mut self,
+        table: &CreateTable,
+        execute: &Execute,
+        work: Work,
+    ) -> Result<(Arc<Compiled>, Work)> {
         let (prepared, compiled) = self.executed(execute).await?;
         let Some(Statement::Query(query)) = prepared.statement.as_deref() else {
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "prepared statement is not a SELECT"));

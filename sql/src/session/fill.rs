@@ -27,7 +27,12 @@ pub(super) struct QueryInputs {
 impl Session {
     /// Writes the rows of a query into a table that this transaction has made or emptied; returns how many. The table has
     /// the query's columns, then perhaps a hidden row id.
-    pub(super) async fn fill_table(&mut self, table: &Arc<TableDesc>, query: &Arc<QueryPlan>, inputs: &QueryInputs) -> Result<u64> {
+    pub(super) async fn fill_table(
+        &mut self,
+        table: &Arc<TableDesc>,
+        query: &Arc<QueryPlan>,
+        inputs: &QueryInputs,
+    ) -> Result<u64> {
         let executable = Executable::new(query)?;
         let version = self.derived().version;
         if !self.lock_tables(&executable, version, true).await? {

@@ -501,7 +501,10 @@ impl Session {
             Planned::Utility(utility) => {
                 let Utility::Execute(execute) = &**utility else {
                     // PostgreSQL would run the statement.
-                    if options.analyze && (planned.query().is_some() || matches!(**utility, Utility::CreateTableAsExecute(..))) {
+                    if options.analyze
+                        && (planned.query().is_some()
+                            || matches!(**utility, Utility::CreateTableAsExecute(..)))
+                    {
                         return Err(SqlError::unsupported("EXPLAIN ANALYZE of a utility statement"));
                     }
                     return Ok(vec!["Utility statements have no plan structure".into()]);
@@ -659,7 +662,12 @@ impl Session {
         }
     }
 
-    async fn try_schema_change(&mut self, utility: &Utility, inputs: &QueryInputs, sink: &mut dyn ResultSink) -> Result<String> {
+    async fn try_schema_change(
+        &mut self,
+        utility: &Utility,
+        inputs: &QueryInputs,
+        sink: &mut dyn ResultSink,
+    ) -> Result<String> {
         // With its triggers and with the query that fills a table: after a conflict all of that is done again.
         self.txn.as_deref_mut().expect("the caller opened one").txn.begin_statement().await?;
         // Of a table that is written anew nobody could tell any more that its rows were collected.

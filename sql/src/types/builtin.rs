@@ -282,7 +282,6 @@ impl TypeKind {
                     | TypeKind::PgSnapshot
                     | TypeKind::TxidSnapshot
                     | TypeKind::Unknown
-                    | TypeKind::PgNodeTree
             )
     }
 }

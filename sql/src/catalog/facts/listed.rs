@@ -13,8 +13,7 @@ use crate::func::{all_functions, cast, length_coercion, lookup_operator, support
 use crate::types::TypeKind;
 
 /// Functions here that are syntax in PostgreSQL, or other functions.
-const UNLISTED: [&str; 19] = [
-    "_pg_expandarray",
+const UNLISTED: [&str; 18] = [
     "array_slice",
     "array_subscript",
     "array_subscripts",
@@ -38,6 +37,10 @@ const UNLISTED: [&str; 19] = [
 /// Whether a function of Cairn's has a row of its own. One with a name of PostgreSQL's has theirs, which may take its arguments
 /// by defaults or conversions.
 pub fn is_own(name: &str, args: &[TypeKind]) -> bool {
+    // These belong to `information_schema`, not to `pg_catalog`.
+    if name.starts_with("_pg_") {
+        return false;
+    }
     args.iter().any(|kind| kind.is_extension())
         || FUNCTIONS.named(name).next().is_none() && !UNLISTED.contains(&name)
 }

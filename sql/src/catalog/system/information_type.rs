@@ -12,7 +12,9 @@ pub(super) fn cells(database: &str, ty: Type, collation: Option<&str>) -> [(&'st
         _ => None,
     };
     let octets = match ty.kind {
-        TypeKind::Text | TypeKind::Varchar | TypeKind::Bpchar => Some(characters.map_or(1 << 30, |n| n * 4)),
+        TypeKind::Text | TypeKind::Varchar | TypeKind::Bpchar => {
+            Some(characters.map_or(1 << 30, |n| n.saturating_mul(4)))
+        }
         _ => None,
     };
     let (precision, radix, scale) = match ty.kind.repr() {
@@ -50,6 +52,13 @@ pub(super) fn cells(database: &str, ty: Type, collation: Option<&str>) -> [(&'st
         ("collation_schema", of_collation(PG_CATALOG)),
         ("collation_name", collation.map_or(Datum::Null, name)),
     ]
+}
+
+/// Returns what a length or precision column of `information_schema.columns`, such as
+/// `numeric_scale`, shows for a type. The result is NULL if the column does not apply.
+pub fn type_property(ty: Type, column: &str) -> Datum {
+    let cell = cells("", ty, None).into_iter().find(|(name, _)| *name == column);
+    cell.map_or(Datum::Null, |(_, value)| value)
 }
 
 /// The fields to which a type of intervals restricts its values: `DAY TO SECOND`.

@@ -153,6 +153,7 @@ mod relation;
 pub mod routine;
 
 pub use cell::{HEAP, constraint_oid, natural_storage, visible};
+pub use information_type::type_property;
 pub use kept::KeptViews;
 pub use pg_description::comment;
 pub use pg_opclass::operator_class;

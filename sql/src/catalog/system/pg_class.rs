@@ -113,6 +113,7 @@ fn row(relation: &Relation, roles: &Roles, parents: &BTreeSet<u32>) -> Row {
     let row_type = match relation {
         Relation::Composite(composite) => composite.id,
         Relation::Table(table) | Relation::UserView(table) => table.id,
+        Relation::View(view) => view.oid,
         _ => 0,
     };
     let has_index = matches!(relation, Relation::Table(t) if t.indexes.iter().any(|i| visible(t, i)));

@@ -59,7 +59,11 @@ pub(super) fn class_of(kind: RelationKind) -> u32 {
 
 /// The comments on what a database holds.
 fn described(source: &dyn CatalogSource) -> Vec<Described> {
-    let mut all = vec![(PLPGSQL, 3079, 0, BUILT_IN.comment.to_owned())];
+    let current = source.database();
+    let database = source.databases().into_iter().find(|database| database.name == current);
+    let plpgsql = database.and_then(|database| database.database.as_ref()?.plpgsql_comment.clone());
+    let plpgsql = plpgsql.unwrap_or_else(|| BUILT_IN.comment.to_owned());
+    let mut all = if plpgsql.is_empty() { Vec::new() } else { vec![(PLPGSQL, 3079, 0, plpgsql)] };
     for object in objects(source) {
         let class = class_of(object.kind);
         for (part, text) in &object.comments {

@@ -107,7 +107,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             rows.push(row(&Entry { kind: array, name: &name, ..entry }));
         }
     }
-    for table in source.relations().iter().filter(|table| table.kind != RelationKind::Sequence) {
+    let relations = source.relations();
+    let relations = relations.iter().map(|table| &**table).chain(super::DESCRIBED.values());
+    for table in relations.filter(|table| table.kind != RelationKind::Sequence) {
         let entry = Entry {
             kind: table.row_type(),
             name: &table.name,

@@ -82,7 +82,11 @@ impl Session {
         }
         let buffer = Arc::new(self.finish_output(output)?);
         let column = |field: &Field| OutputColumn { name: field.name.clone(), ty: field.ty, source: (0, 0) };
-        let table = RowsTable { name: "result".into(), number: usize::MAX, schema: rows.columns.iter().map(column).collect() };
+        let table = RowsTable {
+            name: "result".into(),
+            number: usize::MAX,
+            schema: rows.columns.iter().map(column).collect(),
+        };
         let ready = self.prepare_scan(&table)?;
         let transition_tables = std::mem::replace(&mut frame.tables, vec![(table, buffer)]);
         let opened = self.open_as(frame, 0, &ready, Arc::new([]), true).await;

@@ -263,7 +263,13 @@ impl Session {
         let variables = Arc::new(Variables { tables: vec![table.clone()], ..Variables::default() });
         let compiled = Mutex::new(self.plan_inside(&statement, Some(variables), &[])?);
         let environment = self.derived().environment.clone();
-        Ok(Ready { program: None, statement: Some((statement, compiled)), given: None, records: Vec::new(), environment })
+        Ok(Ready {
+            program: None,
+            statement: Some((statement, compiled)),
+            given: None,
+            records: Vec::new(),
+            environment,
+        })
     }
 
     /// Plans a statement anew, as its tables have changed or grown.

@@ -148,7 +148,11 @@ impl Session {
     }
 
     /// Opens the statement that EXECUTE names for a cursor.
-    fn open_prepared<'a>(&'a mut self, frame: &'a mut Frame, execute: &'a Execute) -> BoxFuture<'a, Result<(Rows, u64)>> {
+    fn open_prepared<'a>(
+        &'a mut self,
+        frame: &'a mut Frame,
+        execute: &'a Execute,
+    ) -> BoxFuture<'a, Result<(Rows, u64)>> {
         Box::pin(async move {
             let (prepared, compiled) = self.executed(execute).await?;
             let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
@@ -161,7 +165,13 @@ impl Session {
 
     /// Runs CREATE TABLE AS with the routine's variables and transition tables, and returns the
     /// number of rows. It is planned each time, because the routine may have recreated its sources.
-    fn create_table_as<'a>(&'a mut self, frame: &'a mut Frame, scope: usize, ready: &'a Ready, params: Arc<[Datum]>) -> BoxFuture<'a, Result<u64>> {
+    fn create_table_as<'a>(
+        &'a mut self,
+        frame: &'a mut Frame,
+        scope: usize,
+        ready: &'a Ready,
+        params: Arc<[Datum]>,
+    ) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
             self.node.catch_up(&self.cancel).await?;
             let compiled = self.plan_again(frame, scope, ready)?;
