@@ -181,6 +181,7 @@ impl Extension {
             );
         }
         used.extend(user.view.iter().map(|view| (Part::Whole, self.is_named_in(&view.query))));
+        used.extend(user.bound_texts().map(|(part, text)| (part, self.is_named_in(text))));
         if let Some(routine) = &user.routine {
             let types = routine.args.iter().map(|arg| arg.ty.kind).chain([routine.result.ty.kind]);
             used.extend(types.map(|kind| (Part::Whole, self.has_type(kind))));

@@ -298,7 +298,8 @@ pub struct TableDesc {
     pub bound: Option<PartitionBound>,
     /// It is a partition whose DETACH CONCURRENTLY has begun.
     pub is_leaving: bool,
-    /// It is a routine with an argument of a temporary type: temporary in whatever schema, as nobody else could call it.
+    /// True for a routine whose arguments or bound body use a temporary object. It is temporary in
+    /// any schema, because no other session could call it.
     pub takes_temporary: bool,
     /// Parameters, where this is a sequence.
     pub sequence: Option<SequenceDesc>,
