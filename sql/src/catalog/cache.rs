@@ -432,7 +432,10 @@ impl CatalogView {
                 *schema != oids::TEMPORARY
                     && self.catalog.find_routines(*schema, &object.name).next().is_some()
             }
-            RelationKind::Operator => self.catalog.find_operators(*schema, &object.name).next().is_some(),
+            RelationKind::Operator => {
+                *schema != oids::TEMPORARY
+                    && self.catalog.find_operators(*schema, &object.name).next().is_some()
+            }
             _ => self.catalog.find(*schema, &object.name).is_some(),
         };
         self.path().find(is_there) == Some(object.schema)
@@ -530,7 +533,8 @@ impl CatalogReader for CatalogView {
         }
         let schemas: Vec<Oid> = match schema {
             Some(schema) => self.catalog.schema_named(schema).into_iter().collect(),
-            None => self.path().collect(),
+            // Any role can create temporary objects, so they must not shadow operators.
+            None => self.path().filter(|schema| *schema != oids::TEMPORARY).collect(),
         };
         let mut found: Vec<Arc<TableDesc>> = Vec::new();
         for operator in schemas.into_iter().flat_map(|schema| self.catalog.find_operators(schema, symbol)) {

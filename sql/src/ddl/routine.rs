@@ -192,6 +192,9 @@ impl Ddl<'_> {
             Some(_) => Volatility::Volatile,
         };
         routine.strict = options.strict.unwrap_or(routine.strict);
+        if options.leakproof == Some(true) && !self.acting.current.is_superuser {
+            return Err(crate::role::denied("only superuser can define a leakproof function"));
+        }
         routine.leakproof = options.leakproof.unwrap_or(routine.leakproof);
         routine.is_definer = options.is_definer.unwrap_or(routine.is_definer);
         if let Some(parallel) = &options.parallel {
