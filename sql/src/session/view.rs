@@ -164,7 +164,7 @@ pub struct SettingChange {
     /// Up to the transaction's end.
     pub local: bool,
     /// Value as shown from then on.
-    shown: String,
+    pub shown: String,
 }
 
 /// A session at one version of catalog and settings.

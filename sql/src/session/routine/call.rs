@@ -9,9 +9,9 @@ use super::frame::{Frame, Shape};
 use super::{Kept, MAX_DEPTH, Routine};
 use crate::ast::DoBlock;
 use crate::batch::Batch;
-use crate::catalog::TableDesc;
 use crate::catalog::privilege::Rights;
 use crate::catalog::trigger::{TriggerDesc, TriggerTiming};
+use crate::catalog::{RoutineDesc, TableDesc};
 use crate::ddl::SchemaChanges;
 use crate::exec::spill::Buffer;
 use crate::exec::triggers::TransitionTables;
@@ -19,6 +19,7 @@ use crate::expr::{Called, EvalContext, Program, Scalar};
 use crate::func::{UPDATE_TRIGGER, updated};
 use crate::plan::needs::Needs;
 use crate::plan::{OutputColumn, Utility};
+use crate::session::view::SettingChange;
 use crate::session::{ResultSink, Session};
 use crate::types::{Datum, Field, Record, TypeKind};
 use crate::{Result, SqlError, SqlState};
@@ -188,33 +189,68 @@ impl Session {
     /// Runs a call inside of the running statement, with the settings that the routine asks for.
     pub(super) async fn run_inside(&mut self, frame: &mut Frame) -> Result<()> {
         let before = self.go_inside(frame.routine.is_frozen)?;
-        let desc = frame.routine.desc.clone();
-        let described = desc.as_ref().and_then(|desc| desc.routine.as_ref());
-        let settings = described.map_or(Vec::new(), |described| described.settings.clone());
-        let saved = (!settings.is_empty()).then(|| self.settings.save());
-        let definer = desc.as_ref().filter(|_| described.is_some_and(|described| described.is_definer));
-        let caller = definer.map(|desc| self.act_as(desc.owner));
-        let mut outcome = Ok(());
-        for (name, value) in &settings {
-            if outcome.is_ok() {
-                outcome = Box::pin(self.set(name, Some(value.as_str()), true)).await;
-            }
-        }
-        if outcome.is_ok() {
-            if saved.is_some() || caller.is_some() {
-                self.refresh(frame);
-            }
-            outcome = self.run_frame(frame).await;
-        }
+        let has_context = |routine: &RoutineDesc| routine.is_definer || !routine.settings.is_empty();
+        let desc = frame.routine.desc.as_ref().filter(|desc| desc.routine.as_ref().is_some_and(has_context));
+        let outcome = match desc.cloned() {
+            Some(desc) => Box::pin(self.run_in_own_context(frame, &desc)).await,
+            None => self.run_frame(frame).await,
+        };
+        self.go_outside(before);
+        outcome
+    }
+
+    /// Runs a routine that has SECURITY DEFINER or a SET clause.
+    ///
+    /// `set_config` only queues its change, so the queue is applied on entry and on exit. Otherwise
+    /// a change by the caller would take effect inside the routine and override its SET clause.
+    async fn run_in_own_context(&mut self, frame: &mut Frame, desc: &TableDesc) -> Result<()> {
+        let routine = desc.routine.as_ref().expect("the descriptor is a routine's");
+        let mut applied = self.apply_queued_settings().await?;
+        let saved = self.settings.save();
+        let caller = routine.is_definer.then(|| self.act_as(desc.owner));
+        let outcome = self.run_with_settings(frame, &routine.settings).await;
         if let Some(caller) = caller {
             self.act_again(caller);
         }
-        if let Some(saved) = saved {
-            self.settings.restore(&saved);
+        if !routine.settings.is_empty() {
+            routine.settings.iter().for_each(|(name, _)| self.settings.end_override(name, &saved));
             self.heed_settings();
         }
-        self.go_outside(before);
-        outcome
+        // The calling statement reads settings from its own snapshot and from the queue. Queue the
+        // changes that still hold again; applying them twice is harmless.
+        applied.extend(outcome?);
+        applied.retain(|change| self.settings.show(&change.name).is_ok_and(|now| now == change.shown));
+        self.effects.lock().settings = applied;
+        Ok(())
+    }
+
+    /// Runs a frame under a SET clause. Returns the `set_config` calls applied at its end.
+    async fn run_with_settings(
+        &mut self,
+        frame: &mut Frame,
+        settings: &[(String, String)],
+    ) -> Result<Vec<SettingChange>> {
+        for (name, value) in settings {
+            Box::pin(self.set(name, Some(value.as_str()), true)).await?;
+        }
+        self.refresh(frame);
+        if let Err(error) = self.run_frame(frame).await {
+            self.effects.lock().settings.clear();
+            return Err(error);
+        }
+        self.apply_queued_settings().await
+    }
+
+    /// Applies the queued `set_config` calls and returns them, keeping one per setting and scope.
+    async fn apply_queued_settings(&mut self) -> Result<Vec<SettingChange>> {
+        let queued = std::mem::take(&mut self.effects.lock().settings);
+        let mut applied: Vec<SettingChange> = Vec::new();
+        for change in queued {
+            Box::pin(self.set(&change.name, change.value.as_deref(), change.local)).await?;
+            applied.retain(|earlier| earlier.name != change.name || earlier.local != change.local);
+            applied.push(change);
+        }
+        Ok(applied)
     }
 
     /// The value of a function.

@@ -44,7 +44,8 @@ pub struct Routines {
     version: u64,
     environment: Option<Arc<str>>,
     compiled: BTreeMap<Key, Arc<Routine>>,
-    casts: BTreeMap<(Type2, Type2, Oid), Arc<Program>>,
+    /// By source type, target type, domain, and the role whose privileges were checked.
+    casts: BTreeMap<(Type2, Type2, Oid, Oid), Arc<Program>>,
     /// How deep the running statement is inside of others.
     depth: u32,
     /// Of a procedure called by itself: the statement around what it does.

@@ -112,9 +112,28 @@ impl Session {
         Ok(routine)
     }
 
+    /// Returns the catalog view and settings in which a routine's declarations are resolved.
+    ///
+    /// The routine's own role and search path apply. Otherwise a caller could substitute a domain
+    /// whose constraint then runs with the owner's privileges.
+    fn declaration_context(&mut self, called: &Called) -> Result<(CatalogView, plan::PlanSettings)> {
+        let (routine, saved) = (called.routine(), self.settings.save());
+        let path = routine.settings.iter().rfind(|(name, _)| name.eq_ignore_ascii_case("search_path"));
+        if let Some((name, value)) = path {
+            self.settings.set(name, Some(value.as_str()), true)?;
+        }
+        let caller = routine.is_definer.then(|| self.act_as(called.desc.owner));
+        let context = (self.catalog_view(), self.plan_settings());
+        if let Some(caller) = caller {
+            self.act_again(caller);
+        }
+        self.settings.restore(&saved);
+        Ok(context)
+    }
+
     pub(super) fn compile_routine(&mut self, called: &Called, others: Vec<Slot>) -> Result<Arc<Routine>> {
         let (desc, described) = (&called.desc, called.routine());
-        let (view, settings) = (self.catalog_view(), self.plan_settings());
+        let (view, settings) = self.declaration_context(called)?;
         let code = with_stack(|| compile_called(&Binder::new(&view, &settings, &[]), called, others));
         let code = code.map_err(|mut error| {
             // It would point into the wrong text.
@@ -306,7 +325,8 @@ impl Session {
         if from.kind == to.kind && (to.modifier < 0 || from == to) && domain.is_none() {
             return Ok(None);
         }
-        let key = ((from.kind, from.modifier), (to.kind, to.modifier), domain.unwrap_or(0));
+        let key =
+            ((from.kind, from.modifier), (to.kind, to.modifier), domain.unwrap_or(0), self.current_role());
         if let Some(known) = self.routines.casts.get(&key) {
             return Ok(Some(known.clone()));
         }

@@ -368,6 +368,29 @@ impl Settings {
         }
     }
 
+    /// Ends a routine's SET clause for `name`: restores its value from `saved`, unless the routine
+    /// has changed the session value. Other settings keep their changes, as in PostgreSQL.
+    pub fn end_override(&mut self, name: &str, saved: &Saved) {
+        self.generation += 1;
+        let current = Arc::make_mut(&mut self.current);
+        let Some(index) = find(name) else {
+            let name = name.to_ascii_lowercase();
+            if self.session.custom.get(&name) == saved.session.custom.get(&name) {
+                current.custom.remove(&name);
+                current.custom.extend(saved.current.custom.get(&name).cloned().map(|value| (name, value)));
+            }
+            return;
+        };
+        if self.session.known[index] == saved.session.known[index] {
+            current.known[index] = saved.current.known[index].clone();
+        }
+        match DEFINITIONS[index].name {
+            "session_authorization" => self.end_override("role", saved),
+            "role" => self.end_override("is_superuser", saved),
+            _ => {}
+        }
+    }
+
     /// The transaction ended well: SET LOCAL's values go.
     pub fn commit(&mut self) {
         if !Arc::ptr_eq(&self.current, &self.session) {
