@@ -360,10 +360,15 @@ impl Binder<'_> {
             TypeKind::EventTrigger => event_variables(),
             _ => Vec::new(),
         };
-        let checked = compile_called(self, &called, others).and_then(|code| match routine.language {
-            Language::Sql => self.check_statements(&code, &called, schema),
-            Language::PlPgSql => Ok(()),
-        });
+        let checked = match routine.language {
+            // Argument types are unknown until the call, so PostgreSQL checks only the syntax.
+            Language::Sql if routine.inputs().any(|arg| is_open(arg.ty.kind)) => {
+                parse::parse(&routine.source).map(drop)
+            }
+            Language::Sql => compile_called(self, &called, others)
+                .and_then(|code| self.check_statements(&code, &called, schema)),
+            Language::PlPgSql => compile_called(self, &called, others).map(drop),
+        };
         checked.map_err(|mut error| {
             let position = error.fields().position.zip(place).map(|(position, start)| position + start);
             error.fields_mut().position = position;
