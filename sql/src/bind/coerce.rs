@@ -7,8 +7,8 @@ use crate::catalog::absent;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::{EvalContext, Scalar};
 use crate::func::{
-    Body, Builtin, CastContext, CastMethod, ROW, Volatility, cast, goes_by_result, length_coercion,
-    lookup_operator,
+    Body, Builtin, CastContext, CastMethod, NAMED_ROW, ROW, Volatility, cast, goes_by_result,
+    length_coercion, lookup_operator,
 };
 use crate::types::{Category, Datum, Repr, Type, TypeKind, modifier, parse_text};
 
@@ -42,6 +42,8 @@ pub(super) fn converts(from: TypeKind, to: TypeKind, casts: Casts<'_>) -> bool {
         TypeKind::AnyCompatibleNonArray => !from.is_array(),
         TypeKind::AnyRange | TypeKind::AnyCompatibleRange => from.repr() == Repr::Range,
         TypeKind::AnyMultirange | TypeKind::AnyCompatibleMultirange => from.repr() == Repr::Multirange,
+        // Whether the fields match is checked when the value is coerced.
+        _ if from == TypeKind::Record && to.repr() == Repr::Record => true,
         _ => match casts.find(from, to) {
             Some(defined) => defined.context == CastContext::Implicit,
             None => cast(from, to).is_some_and(|cast| cast.context == CastContext::Implicit),
@@ -157,7 +159,11 @@ impl Binder<'_> {
                 Err(at(SqlError::unsupported(what), position))
             }
             Err(from) => {
-                let verb = if context == CastContext::Explicit { "cast" } else { "convert" };
+                let verb = if context == CastContext::Explicit || from.kind == TypeKind::Record {
+                    "cast"
+                } else {
+                    "convert"
+                };
                 let message = format!("cannot {verb} type {} to {}", self.shown(from.kind), self.shown(to));
                 Err(at(SqlError::new(SqlState::CANNOT_COERCE, message), position))
             }
@@ -223,12 +229,16 @@ impl Binder<'_> {
                 }
                 return Ok(Ok(Scalar::Array { items: converted, ty: to }));
             }
-            Scalar::Call { function, args, .. }
-                if std::ptr::eq(function, &ROW)
+            Scalar::Call { function, mut args, .. }
+                if (std::ptr::eq(function, &ROW) || std::ptr::eq(function, &NAMED_ROW))
                     && from.kind == TypeKind::Record
                     && to.kind.repr() == Repr::Record
                     && to.kind != TypeKind::Record =>
             {
+                if std::ptr::eq(function, &NAMED_ROW) {
+                    // The first argument of a whole-row value lists the field names.
+                    args.remove(0);
+                }
                 return self.row_as(args, to, context, position).map(Ok);
             }
             Scalar::Param { index, ty } if ty.kind == TypeKind::Unknown => {

@@ -91,7 +91,8 @@ fn common_kind(kinds: impl Iterator<Item = Option<TypeKind>>, casts: Casts<'_>) 
 
 /// Whether a type takes the place of another as the common one.
 pub(super) fn is_wider(kind: TypeKind, than: TypeKind, casts: Casts<'_>) -> bool {
-    !than.is_preferred() && converts(than, kind, casts) && !converts(kind, than, casts)
+    let converts_back = kind != TypeKind::Record && converts(kind, than, casts);
+    !than.is_preferred() && converts(than, kind, casts) && !converts_back
 }
 
 /// The type that a signature is open for, as far as the arguments say.

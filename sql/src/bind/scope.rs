@@ -12,7 +12,7 @@ use crate::expr::Scalar;
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Plan, Subquery};
 use crate::plan::physical::{Branch, RowSource, SortKey, WindowCall};
-use crate::types::TypeKind;
+use crate::types::{Repr, TypeKind};
 
 /// First virtual position of values that subqueries append to the row (see [`Level`]).
 pub const APPLIED: usize = 1 << 40;
@@ -266,7 +266,8 @@ impl Binder<'_> {
             let Some(found) = self.relation_at(depth, relation)? else { continue };
             let takes = |routine: &Arc<TableDesc>| {
                 let signature = routine.routine.as_ref().map(|routine| routine.signature());
-                signature.is_some_and(|kinds| found.row.is_some_and(|row| kinds == [row]))
+                let fits = |kind: TypeKind| found.row.map_or(kind.repr() == Repr::Record, |row| row == kind);
+                signature.is_some_and(|kinds| matches!(kinds[..], [kind] if fits(kind)))
             };
             return Ok(self.catalog.routines(None, &name.name).iter().any(takes));
         }

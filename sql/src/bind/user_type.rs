@@ -120,14 +120,20 @@ impl Binder<'_> {
                 .detail(format!("Input has too {many} columns."));
             return Err(if position == NOWHERE { error } else { error.at(position) });
         }
-        let args = args
-            .into_iter()
-            .zip(&fields)
-            .map(|(arg, field)| {
-                let value = self.coerce(arg, field.ty, context, position)?;
-                self.belonging(value, field.domain)
-            })
-            .collect::<Result<Vec<_>>>()?;
+        // Casts of the fields would be recorded at `position`, and deparsed as casts of the row.
+        let notes = self.notes.take();
+        let args = args.into_iter().zip(&fields).enumerate().map(|(n, (arg, field))| {
+            let value = self.try_coerce(arg, field.ty, context, position)?.map_err(|from| {
+                let message = format!("cannot cast type record to {}", self.shown(to.kind));
+                let (from, to) = (self.shown(from.kind), self.shown(field.ty.kind));
+                let detail = format!("Cannot cast type {from} to {to} in column {}.", n + 1);
+                super::coerce::at(SqlError::new(SqlState::CANNOT_COERCE, message).detail(detail), position)
+            })?;
+            self.belonging(value, field.domain)
+        });
+        let args = args.collect::<Result<Vec<_>>>();
+        self.notes = notes;
+        let args = args?;
         self.call(&ROW, args, to, position)
     }
 
