@@ -28,6 +28,15 @@ pub(super) struct Chosen {
     pub ty: Type,
 }
 
+/// Returns true if calling the type `kind` with `args` constructs a range or multirange.
+fn is_range_constructor(kind: TypeKind, args: &[(Scalar, usize)]) -> bool {
+    match kind.repr() {
+        Repr::Range => matches!(args.len(), 2 | 3),
+        Repr::Multirange => !matches!(args, [(only, _)] if only.ty().kind == TypeKind::Unknown),
+        _ => false,
+    }
+}
+
 impl Binder<'_> {
     /// Binds a call.
     pub(super) fn function(&mut self, call: &FunctionCall, position: usize) -> Result<Scalar> {
@@ -70,6 +79,10 @@ impl Binder<'_> {
             return self.routine_in_expression(found, position);
         }
         if !builtin_schema {
+            if let Some(kind) = self.called_type(call.name.schema.as_deref(), name, &args) {
+                self.settings.text.check_schema(call.name.schema.as_deref())?;
+                return self.type_call(kind, name, args, position);
+            }
             return Err(self.no_function(&call.name.to_string(), &args, position));
         }
         if call.variadic {
@@ -228,20 +241,8 @@ impl Binder<'_> {
         match choose(&signatures, &given, self.casts()) {
             Ok(Some(i)) => self.apply(candidates[i].0, args, position),
             outcome => {
-                let named = self.type_named(None, name).filter(|kind| match kind.repr() {
-                    Repr::Range => matches!(given.len(), 2 | 3),
-                    Repr::Multirange => given.as_slice() != [TypeKind::Unknown],
-                    _ => false,
-                });
-                if let Some(kind) = named {
-                    let missing = self.no_function(name, &args, position);
-                    return self.made_of_ranges(kind, args, missing, position);
-                }
-                // A type's name called with one argument is a cast.
-                if let ([(_, at)], Some(kind)) = (args.as_slice(), self.type_named(None, name)) {
-                    let at = *at;
-                    let value = args.into_iter().next().expect("one argument").0;
-                    return self.coerce(value, Type::new(kind), CastContext::Explicit, at);
+                if let Some(kind) = self.called_type(None, name, &args) {
+                    return self.type_call(kind, name, args, position);
                 }
                 if outcome.is_err() {
                     let types: Vec<String> = given.iter().map(|k| self.shown(*k)).collect();
@@ -270,6 +271,43 @@ impl Binder<'_> {
                 Err(self.no_function(name, &args, position))
             }
         }
+    }
+
+    /// Returns the type that a call names, if it is a function-style cast or a range constructor.
+    pub(super) fn called_type(
+        &self,
+        schema: Option<&str>,
+        name: &str,
+        args: &[(Scalar, usize)],
+    ) -> Option<TypeKind> {
+        let kind = self.type_named(schema, name)?;
+        if let Some(found) = self.catalog.relation(kind.oid()).filter(|_| schema.is_none()) {
+            // As with routines, an unqualified name never means a temporary type, and a user's type
+            // does not hide a built-in function.
+            if found.is_temporary() || !lookup_table_function(name).is_empty() || objects_of(name).is_some() {
+                return None;
+            }
+        }
+        (args.len() == 1 || is_range_constructor(kind, args)).then_some(kind)
+    }
+
+    /// Binds a call for which [`Binder::called_type`] returned `kind`.
+    pub(super) fn type_call(
+        &mut self,
+        kind: TypeKind,
+        name: &str,
+        mut args: Vec<(Scalar, usize)>,
+        position: usize,
+    ) -> Result<Scalar> {
+        if TypeKind::from_oid(kind.oid()).is_none() {
+            self.note(|notes| notes.types.insert(position, (Type::new(kind), None)));
+        }
+        if is_range_constructor(kind, &args) {
+            let missing = self.no_function(name, &args, position);
+            return self.made_of_ranges(kind, args, missing, position);
+        }
+        let (value, at) = args.pop().expect("a cast has one argument");
+        self.coerce(value, Type::new(kind), CastContext::Explicit, at)
     }
 
     /// `jsonb_populate_recordset(row, documents)`: what the same for one document makes of each.

@@ -331,7 +331,17 @@ impl Binder<'_> {
         if !lookup_table_function(name).is_empty() {
             return Ok(vec![self.set_call(name, args, position)?]);
         }
-        let value = self.function_by_name(name, args, position)?;
+        let schema = call.name.schema.as_deref().filter(|schema| *schema != "pg_catalog");
+        let value = match schema
+            .and_then(|_| self.called_type(schema, name, &args))
+            .filter(|kind| !kind.is_extension())
+        {
+            Some(kind) => {
+                self.settings.text.check_schema(schema)?;
+                self.type_call(kind, name, args, position)?
+            }
+            None => self.function_by_name(name, args, position)?,
+        };
         let value = self.known(value, position)?;
         let column = OutputColumn { name: name.to_owned(), ty: value.ty(), source: (0, 0) };
         Ok(vec![(RowSource::Value(value), vec![column])])

@@ -31,6 +31,8 @@ impl Printer<'_> {
             true => Some(routine_by_oid(oid)),
             false => self.context.names.as_ref()?.routine(oid).map(|(name, _)| name),
         });
+        let shown =
+            shown.or_else(|| self.notes.types.get(&call.name.position).map(|(ty, _)| self.type_name(*ty)));
         match (shown, call.name.schema.as_deref().filter(|s| self.is_stored() || *s != "pg_catalog")) {
             (Some(shown), _) => self.push(&shown),
             (None, Some(schema)) => {
