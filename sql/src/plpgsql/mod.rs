@@ -527,7 +527,9 @@ fn arguments(binder: &Binder<'_>, called: &Called) -> Vec<Slot> {
         let ty = if arg.mode.goes_in() { given.next().copied().unwrap_or(arg.ty) } else { arg.ty };
         Slot { domain: arg.domain, fields: binder.fields_of_type(ty), ..Slot::new(&arg.name, ty) }
     };
-    called.routine().args.iter().map(slot).collect()
+    // A SQL body cannot refer to OUT arguments, and `$n` does not count them.
+    let is_variable = |arg: &&ArgDesc| arg.mode.goes_in() || called.routine().language != Language::Sql;
+    called.routine().args.iter().filter(is_variable).map(slot).collect()
 }
 
 /// The variables that a trigger's function has, in the order in which they are given; `None`: of no certain table.

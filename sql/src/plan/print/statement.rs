@@ -79,11 +79,11 @@ impl Printer<'_> {
     /// Prints the routine argument with index `slot`: by name for users, unless that is ambiguous.
     pub(super) fn parameter(&mut self, slot: usize) {
         let named = self.routine.and_then(|desc| {
-            let args = &desc.routine.as_ref()?.args;
-            let name = &args.get(slot)?.name;
-            let is_shadowed = self.taken.contains(&desc.name) || args.iter().any(|arg| arg.name == desc.name);
-            let is_unique = args.iter().filter(|arg| arg.name == *name).count() == 1;
-            (!name.is_empty() && is_unique && !is_shadowed).then_some((&desc.name, name))
+            let routine = desc.routine.as_ref()?;
+            let name = &routine.inputs().nth(slot)?.name;
+            let is_shadowed =
+                self.taken.contains(&desc.name) || routine.inputs().any(|arg| arg.name == desc.name);
+            (!name.is_empty() && !is_shadowed).then_some((&desc.name, name))
         });
         let Some((routine, name)) = named else { return self.push(&format!("${}", slot + 1)) };
         if !self.taken.is_empty() {

@@ -172,7 +172,8 @@ impl Session {
     pub(super) fn frame(&mut self, routine: Arc<Routine>, args: Vec<Datum>, is_atomic: bool) -> Frame {
         let mut slots = routine.code.blank();
         let inputs = routine.desc.as_ref().and_then(|desc| desc.routine.as_ref());
-        let inputs = inputs.into_iter().flat_map(|described| &described.args).enumerate();
+        let inputs = inputs.into_iter().flat_map(|described| &described.args);
+        let inputs = inputs.filter(|arg| arg.mode.goes_in() || !routine.code.is_sql).enumerate();
         let inputs = inputs.filter(|(_, arg)| arg.mode.goes_in()).map(|(slot, _)| slot);
         for (slot, value) in inputs.zip(args) {
             slots[slot] = value;

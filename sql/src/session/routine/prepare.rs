@@ -140,7 +140,8 @@ impl Session {
             error.fields_mut().position = None;
             error
         })?;
-        let outputs = described.args.iter().enumerate().filter(|(_, arg)| arg.mode.comes_out());
+        let outputs =
+            described.args.iter().enumerate().filter(|(_, arg)| arg.mode.comes_out() && !code.is_sql);
         let outputs = outputs.map(|(slot, _)| slot).collect();
         let shown = code.shown(called, &settings.text);
         Ok(Arc::new(Routine {

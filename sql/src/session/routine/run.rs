@@ -564,7 +564,7 @@ impl Session {
         while let Some(row) = self.next_row(&mut rows).await? {
             let whole = if is_whole { row[0].clone() } else { Datum::Null };
             let is_missing = is_whole && whole.is_null();
-            let row = match (is_whole, &row[0]) {
+            let row = match (is_whole, &whole) {
                 (true, Datum::Record(record)) => {
                     if !wanted.is_empty() {
                         check_fields(&wanted, record)?;
