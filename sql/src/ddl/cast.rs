@@ -2,6 +2,7 @@
 //!
 //! A cast lies in no schema, and belongs to who owns one of its types.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Ddl;
@@ -10,11 +11,25 @@ use crate::bind::Binder;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::dependency::ObjectRef;
 use crate::catalog::{Catalog, RelationKind, TableDesc, cast, oids};
+use crate::func::CastContext;
 use crate::func::cast::all_casts;
 use crate::plan::PlanSettings;
 use crate::role::denied;
 use crate::types::TypeKind;
 use crate::{Result, SqlError, SqlState};
+
+/// Returns true if an object has expressions or statements that were bound at creation.
+fn has_stored_text(object: &TableDesc) -> bool {
+    object.view.is_some()
+        || object.domain().is_some()
+        || !(object.rules.is_empty() && object.policies.is_empty() && object.checks.is_empty())
+        || object.columns.iter().any(|column| column.default.is_some())
+        || object.triggers.iter().any(|trigger| trigger.condition.is_some())
+        || object
+            .routine
+            .iter()
+            .any(|routine| routine.sql_body.is_some() || routine.args.iter().any(|arg| arg.default.is_some()))
+}
 
 impl Ddl<'_> {
     /// `type integer to type text`, of a cast.
@@ -53,6 +68,9 @@ impl Ddl<'_> {
             let message = format!("cast from {} already exists", self.shown_types(types));
             return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
         }
+        if cast.context == CastContext::Implicit || crate::func::cast(from, to).is_some() {
+            self.check_cast_capture(types)?;
+        }
         let desc = TableDesc {
             id: self.node.new_oid().await?,
             schema: database,
@@ -68,6 +86,30 @@ impl Ddl<'_> {
         after.put(Arc::new(desc.clone()));
         self.check_kept_by_casts(after, &|_| true)?;
         self.put(desc).await?;
+        Ok(())
+    }
+
+    /// Fails if a new cast could change a stored definition that belongs to another role.
+    ///
+    /// Stored text names types but not casts. A cast that is implicit, or that replaces an I/O
+    /// conversion, could therefore insert the current role's function into that definition.
+    fn check_cast_capture(&self, types: [TypeKind; 2]) -> Result<()> {
+        let catalog = self.catalog();
+        let mut pending = types.map(|kind| kind.element().unwrap_or(kind).oid()).to_vec();
+        // The current role controls the cast through these types, so their users are at risk.
+        pending.retain(|id| catalog.get(*id).is_some_and(|ty| self.owns(ty)));
+        let mut visited = BTreeSet::new();
+        while let Some(id) = pending.pop() {
+            let Some(user) = catalog.get(id).filter(|_| visited.insert(id)) else { continue };
+            if has_stored_text(user) && !self.owns(user) {
+                let user = self.names().describe(&ObjectRef::whole(id));
+                let message = format!("permission denied to create a cast from {}", self.shown_types(types));
+                return Err(denied(message)
+                    .detail(format!("The cast could change the meaning of {user}, which another role owns."))
+                    .hint("Create the cast as a member of that role or as a superuser."));
+            }
+            pending.extend(catalog.users_of(id));
+        }
         Ok(())
     }
 
