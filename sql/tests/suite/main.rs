@@ -31,6 +31,7 @@ mod storage;
 mod stored_expressions;
 mod support;
 mod system_views;
+mod unbound_bodies;
 mod values;
 
 #[allow(dead_code)]

@@ -1,0 +1,54 @@
+//! Routine bodies and rules that earlier versions stored without bindings.
+
+use std::sync::Arc;
+
+use cairn_sql::catalog::{TableDesc, store};
+use cairn_sql::session::SqlNode;
+use cairn_txn::{CancelToken, TxnOptions};
+
+use crate::nodes::{Client, with_node};
+
+/// Overwrites the stored descriptor of the object called `name`.
+async fn rewrite(node: &Arc<SqlNode>, name: &str, change: impl FnOnce(&mut TableDesc)) {
+    let mut object =
+        (**node.catalog().all().find(|object| object.name == name).expect("the object exists")).clone();
+    change(&mut object);
+    object.version += 1;
+    let mut txn = node.db().begin(TxnOptions::default());
+    txn.begin_statement().await.expect("begin");
+    store::write(&mut txn, &object).await.expect("write");
+    txn.commit().await.expect("commit");
+    node.catch_up(&CancelToken::default()).await.expect("reload the catalog");
+}
+
+#[test]
+fn unbound_definitions_ignore_the_callers_namespace() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE SCHEMA app; CREATE TABLE app.numbers AS SELECT 1 AS n").await;
+        client.sql("CREATE FUNCTION app.number() RETURNS int RETURN 0").await;
+        client.sql("CREATE TABLE source (n int); CREATE TABLE log (n int); CREATE SEQUENCE counter").await;
+        client.sql("CREATE RULE logs AS ON INSERT TO source DO ALSO NOTHING").await;
+        rewrite(&node, "number", |object| {
+            let routine = object.routine.as_mut().expect("a routine");
+            routine.sql_body = Some("return (select n from numbers)".into());
+            routine.bindings = None;
+        })
+        .await;
+        rewrite(&node, "source", |table| {
+            table.rules[0].actions =
+                vec!["insert into public.log values (new.n + nextval('counter'))".into()];
+            table.rules[0].bindings = None;
+        })
+        .await;
+
+        client
+            .sql("CREATE TEMP VIEW numbers AS SELECT 666 AS n; CREATE TEMP SEQUENCE counter START 666")
+            .await;
+        client.sql("SET search_path = ''; INSERT INTO public.source VALUES (10)").await;
+        assert_eq!(client.sql("SELECT app.number()").await, ["1"]);
+        assert_eq!(client.sql("TABLE public.log").await, ["11"]);
+        let body = client.sql("SELECT pg_get_function_sqlbody('app.number'::regproc)").await;
+        assert_eq!(body, ["RETURN (SELECT numbers.n FROM app.numbers)"]);
+    });
+}
