@@ -44,7 +44,7 @@ use crate::plan::physical::{
     SortKey, WindowCall,
 };
 use crate::session::Event;
-use crate::types::{Datum, TypeKind};
+use crate::types::TypeKind;
 
 /// Compiles a plan, whose changes have to heed `rules`. Nodes are numbered in preorder, subplans after inputs.
 pub fn compile(root: &Node, rules: &Arc<Rules>) -> Result<PlanRef> {

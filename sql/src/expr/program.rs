@@ -251,12 +251,6 @@ pub fn evaluate_constant(scalar: &Scalar, context: &EvalContext) -> Result<Datum
     }
 }
 
-/// Folds what is constant and immutable; errors stay where they are, to be raised (or not) by
-/// evaluation.
-pub fn fold(scalar: &Scalar) -> Option<Datum> {
-    Program::compile(scalar).ok()?.as_const().cloned()
-}
-
 /// What stands around an expression that is compiled.
 #[derive(Clone, Copy)]
 struct Around<'a> {
