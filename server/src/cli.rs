@@ -33,6 +33,9 @@ const DEFAULT_STOPPED: &str = "127.0.0.1:26435";
 /// `cairn init` waits this long for nodes that are about to start.
 const INIT_PATIENCE: Duration = Duration::from_secs(30);
 
+/// Upper bound of `--history-retention`; keeps timestamp arithmetic far from overflow.
+const MAX_HISTORY_RETENTION: Duration = Duration::from_secs(365 * 86_400);
+
 /// How long after an attempt the next one follows.
 const INIT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -205,6 +208,12 @@ struct StartArgs {
     #[arg(long, value_name = "TIME", env = "CAIRN_REPLACE_AFTER", hide_env_values = true, value_parser = parse_duration)]
     replace_after: Option<Duration>,
 
+    /// How long old row versions stay readable with AS OF SYSTEM TIME, at most 365d [default: 10min]
+    ///
+    /// Use the same value on all nodes: history may be removed after the shortest one.
+    #[arg(long, value_name = "TIME", env = "CAIRN_HISTORY_RETENTION", hide_env_values = true, value_parser = parse_duration)]
+    history_retention: Option<Duration>,
+
     /// Give no lease away to nodes that have less to do
     #[arg(
         long,
@@ -361,9 +370,15 @@ fn start(args: StartArgs) -> Result<()> {
         replace_after: (args.replace_after.or(file.replace_after.map(|time| time.0)))
             .unwrap_or(defaults.replace_after),
         keep_leases: args.keep_leases.or(file.keep_leases).unwrap_or(defaults.keep_leases),
+        history_retention: (args.history_retention.or(file.history_retention.map(|time| time.0)))
+            .unwrap_or(defaults.history_retention),
         range_max_bytes: args.range_max_size.or(file.range_max_size.map(|size| size.0)),
         crew_max_bytes: args.crew_max_size.or(file.crew_max_size.map(|size| size.0)),
     };
+    if config.history_retention > MAX_HISTORY_RETENTION {
+        let seconds = config.history_retention.as_secs();
+        return Err(Error::new(format!("--history-retention is {seconds}s, but the maximum is 365d")));
+    }
     // A number without its unit would make a range of each row.
     if config.range_max_bytes.is_some_and(|bytes| bytes < 64 << 10) {
         return Err(Error::new("--range-max-size must be at least 64KiB"));

@@ -38,6 +38,8 @@ pub struct ConfigFile {
     pub superuser_reserved_connections: Option<usize>,
     /// `--replace-after`
     pub replace_after: Option<Time>,
+    /// `--history-retention`
+    pub history_retention: Option<Time>,
     /// `--keep-leases`
     pub keep_leases: Option<bool>,
     /// `--range-max-size`

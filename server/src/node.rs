@@ -74,6 +74,8 @@ pub struct NodeConfig {
     pub range_max_bytes: Option<usize>,
     /// Crews that are led here become two above so many bytes; none: as [`cairn_txn::Sizing`] has it.
     pub crew_max_bytes: Option<usize>,
+    /// How long garbage collection and VACUUM keep old row versions.
+    pub history_retention: Duration,
 }
 
 impl Default for NodeConfig {
@@ -95,6 +97,7 @@ impl Default for NodeConfig {
             keep_leases: false,
             range_max_bytes: None,
             crew_max_bytes: None,
+            history_retention: Duration::from_micros(cairn_txn::DbConfig::default().gc_ttl_micros),
         }
     }
 }

@@ -120,7 +120,12 @@ impl Opening {
         let crew_bytes = self.config.crew_max_bytes.map_or(sizing.crew_bytes, |bytes| bytes as u64);
         // A lease that stays where it is takes no load away.
         let sizing = Sizing { crew_bytes, parts_busy: !self.config.keep_leases, ..sizing };
-        let config = DbConfig { sizing: Some(sizing), faults: self.hooks.transactions, ..db_config() };
+        let config = DbConfig {
+            gc_ttl_micros: self.config.history_retention.as_micros() as u64,
+            sizing: Some(sizing),
+            faults: self.hooks.transactions,
+            ..db_config()
+        };
         let db = Db::open(Arc::clone(&store), config).await.map_err(|error| cannot(&error))?;
         place.opens(Opened { store, db: Arc::clone(&db) });
         env.runtime.spawn("replication", Box::pin(replication::run(Arc::clone(&place))));

@@ -291,7 +291,7 @@ async fn every_write_keeps_the_rows_of_a_table_without_primary_key() {
 #[tokio::test]
 async fn an_index_built_beside_the_removal_of_another_stays() {
     let root = tempfile::tempdir().unwrap();
-    let node = Node::start(root.path(), &[]);
+    let node = Node::start(root.path(), &["--history-retention", "0s"]);
     let client = connect(&node).await;
     client
         .batch_execute(
@@ -572,6 +572,9 @@ fn a_truncated_table_is_readable_in_the_past_and_a_dropped_one_leaves_the_disk()
     psql(&node, &["DROP TABLE gone", "TRUNCATE kept", "INSERT INTO kept VALUES (2, 'kept')"]);
     let past = psql(&node, &[&format!("SELECT * FROM kept AS OF SYSTEM TIME '{now}'")]);
     assert!(past.contains("1 | kept"), "{past}");
+    node.stop();
+    let node = Node::start(root.path(), &["--history-retention", "0s"]);
+    assert!(psql(&node, &["SHOW cairn.history_retention"]).contains(" 0s\n"));
     psql(&node, &["VACUUM"]);
     assert!(psql(&node, &["SELECT * FROM kept"]).contains("2 | kept"));
     node.stop();
@@ -666,10 +669,15 @@ async fn the_past_has_its_own_catalog() {
     assert_eq!(simple("SELECT * FROM t").await.unwrap(), "x=new; ");
     let made = format!("CREATE TABLE u AS SELECT * FROM t AS OF SYSTEM TIME '{first}'");
     assert_eq!(state(simple(&made).await.unwrap_err()), "0A000");
-    // VACUUM takes the past away.
+    // VACUUM removes only the history that is older than the retention period.
+    client.batch_execute("VACUUM").await.unwrap();
+    assert_eq!(simple(&format!("SELECT a FROM t AS OF SYSTEM TIME '{first}'")).await.unwrap(), "a=1; a=2; ");
+    node.stop();
+    let node = Node::start(root.path(), &["--history-retention", "0s"]);
+    let client = connect(&node).await;
     client.batch_execute("VACUUM").await.unwrap();
     for sql in ["SELECT * FROM t AS OF SYSTEM TIME '{}'", "BEGIN AS OF SYSTEM TIME '{}'; SELECT * FROM t"] {
-        let error = simple(&sql.replace("{}", &first)).await.unwrap_err();
+        let error = client.batch_execute(&sql.replace("{}", &first)).await.unwrap_err();
         assert_eq!(state(error), "72000");
         client.batch_execute("ROLLBACK").await.unwrap();
     }

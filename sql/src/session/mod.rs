@@ -332,6 +332,8 @@ impl Session {
         if let Some(reserved) = node.reserved_connections.get() {
             settings.fix("superuser_reserved_connections", &reserved.to_string());
         }
+        let retention = node.db().history_retention().as_secs_f64();
+        settings.fix("cairn.history_retention", &format!("{retention}s"));
         let catalog = node.catalog();
         begin_with(&mut settings, &login, &database, &catalog.roles);
         for (name, value) in &client.settings {

@@ -1,7 +1,7 @@
 //! VACUUM, ANALYZE, and REINDEX of more than a table.
 //!
 //! Each table is locked as in PostgreSQL while it is looked after, so that whoever holds it against schema changes holds it
-//! against these, too, and SKIP_LOCKED has something to pass over. VACUUM of everything asks nobody.
+//! against these, too, and SKIP_LOCKED has something to pass over. A superuser's VACUUM of everything takes no locks.
 
 use std::sync::Arc;
 
@@ -78,12 +78,13 @@ impl Session {
         let mut tables = self.tended(&vacuum.tables, tending, sink)?;
         // What its own snapshot would hold back is to go.
         self.rollback().await;
-        if vacuum.tables.is_empty() {
+        // Compacting the whole store includes other roles' tables and other databases.
+        if vacuum.tables.is_empty() && self.derived().view.acting.current.is_superuser {
             tables
                 .iter()
                 .filter(|_| vacuum.verbose)
                 .for_each(|tended| self.say("vacuuming", &tended.table, sink));
-            self.node.db().collect_all_garbage(&self.cancel).await?;
+            self.node.db().vacuum(&[(Bytes::new(), Bytes::new())], &self.cancel).await?;
             // What it leaves when it is canceled, the node's own collector takes up.
             tokio::select! {
                 biased;
@@ -141,7 +142,7 @@ impl Session {
             (Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end))
         };
         let spans: Vec<_> = table.indexes.iter().map(span).collect();
-        self.node.db().collect_garbage(&spans, &self.cancel).await?;
+        self.node.db().vacuum(&spans, &self.cancel).await?;
         // What was dropped is no part of the table, but its time may have come.
         self.node.wake_collector();
         Ok(true)

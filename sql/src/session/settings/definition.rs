@@ -127,6 +127,12 @@ static OWN: &[Definition] = &[
     setting("block_size", "8192", Kind::Fixed, "Bytes of a page, in which `relpages` counts."),
     setting("bytea_output", "hex", Kind::Enum(&["escape", "hex"]), "Output format of bytea."),
     setting(
+        "cairn.history_retention",
+        "600s",
+        Kind::Fixed,
+        "How long old row versions stay readable with AS OF SYSTEM TIME.",
+    ),
+    setting(
         "cairn.retry_conflicts",
         "on",
         Kind::Bool,
