@@ -98,7 +98,7 @@ pub async fn remove(txn: &mut Txn, object: &TableDesc) -> Result<()> {
     Ok(())
 }
 
-/// Writes a role, under the lock of all roles.
+/// Writes a role, which is locked or new.
 pub async fn write_role(txn: &mut Txn, role: &Role) -> Result<()> {
     let key = system_key(ids::ROLES, role.id as u64);
     txn.get_for_update(&key).await?;

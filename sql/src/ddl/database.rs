@@ -120,6 +120,9 @@ impl Ddl<'_> {
         match (role, database) {
             (role, Some(database)) => {
                 let database = self.own_database(&database.name).await?;
+                if let Some(role) = &role {
+                    self.hold_roles(&[role.id]).await?;
+                }
                 let mut changed = (*database).clone();
                 let described = changed.database.get_or_insert_default();
                 change_settings(&mut described.settings, role.map_or(0, |role| role.id), setting)?;
@@ -127,7 +130,7 @@ impl Ddl<'_> {
                 Ok(())
             }
             (Some(role), None) => {
-                let mut role = (*role).clone();
+                let mut role = self.role_for_update(role.id).await?;
                 change_settings(&mut role.settings, 0, setting)?;
                 self.put_role(role).await
             }

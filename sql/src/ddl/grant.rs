@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::extension::no_extension;
 use super::policy::no_policy;
+use super::role::may_change_roles;
 use super::schema::no_schema;
 use super::trigger::no_trigger;
 use super::{Ddl, not_a};
@@ -455,13 +456,16 @@ impl Ddl<'_> {
     }
 
     async fn comment_on_role(&mut self, role: &RoleName, text: Option<String>) -> Result<()> {
-        self.lock_roles().await?;
-        let mut role = (*self.named(role)?).clone();
+        if may_change_roles(&self.acting.current) {
+            self.lock_roles().await?;
+        }
+        let role = self.named(role)?;
         if role.is_superuser {
             self.acting.must_be_superuser("must be superuser")?;
-        } else if !self.acting.current.is_superuser && !self.acting.current.creates_roles {
+        } else if !may_change_roles(&self.acting.current) {
             return Err(denied("must have CREATEROLE privilege"));
         }
+        let mut role = self.role_for_update(role.id).await?;
         role.comment = text;
         self.put_role(role).await
     }

@@ -1,6 +1,9 @@
 //! CREATE, ALTER and DROP ROLE; GRANT and REVOKE of membership.
 //!
-//! One lock stands for all roles: they refer to one another, and change seldom.
+//! Role administrators serialize on one lock, which keeps the membership graph acyclic and names
+//! unique. Unprivileged roles never take that lock. In addition each role has its own lock: an
+//! object that refers to the role shares it, a change of the role excludes other changes, and
+//! DROP ROLE excludes both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +24,9 @@ use crate::{Result, SqlError, SqlState};
 impl Ddl<'_> {
     /// Changes roles.
     pub async fn change_roles(&mut self, statement: &RoleStatement, text: &TextContext) -> Result<()> {
-        self.lock_roles().await?;
+        if self.is_role_administrator(statement) {
+            self.lock_roles().await?;
+        }
         match statement {
             RoleStatement::Create { name, options } => self.create_role(name, options, text).await,
             RoleStatement::Alter { role, options } => self.alter_role(role, options, text).await,
@@ -39,9 +44,36 @@ impl Ddl<'_> {
         }
     }
 
-    /// Locks all roles against changes by others, as far as these see to them.
+    /// Returns whether `statement` could change roles other than the current one. If not, it either
+    /// fails its privilege check or changes only the current role's password or settings.
+    fn is_role_administrator(&self, statement: &RoleStatement) -> bool {
+        match statement {
+            _ if may_change_roles(&self.acting.current) => true,
+            RoleStatement::Grant(grant)
+            | RoleStatement::Revoke(grant)
+            | RoleStatement::AlterGroup { members: grant, .. } => {
+                let catalog = self.catalog();
+                let mut granted = grant.roles.iter().filter_map(|name| catalog.roles.find(&name.name));
+                granted.any(|role| self.may_grant(role).is_ok())
+            }
+            _ => false,
+        }
+    }
+
+    /// Takes the lock that serializes role administrators.
     pub(super) async fn lock_roles(&mut self) -> Result<()> {
-        self.txn.lock(&object_lock(ids::ROLES), LockStrength::SchemaChange).await?;
+        self.lock_and_refresh_roles(ids::ROLES, LockStrength::SchemaChange).await
+    }
+
+    /// Locks a role against concurrent changes and returns its latest version. Callers check
+    /// privileges first, because the lock is held until the transaction ends even after an error.
+    pub(super) async fn role_for_update(&mut self, id: Oid) -> Result<Role> {
+        self.lock_and_refresh_roles(id, LockStrength::ShareUpdateExclusive).await?;
+        Ok(Role::clone(&*self.role(id)?))
+    }
+
+    async fn lock_and_refresh_roles(&mut self, id: Oid, strength: LockStrength) -> Result<()> {
+        self.txn.lock(&object_lock(id), strength).await?;
         self.node.catch_up_with(self.txn).await?;
         let changed_at = self.catalog().roles.changed_at;
         if changed_at > self.txn.read_ts().await? {
@@ -54,7 +86,9 @@ impl Ddl<'_> {
 
     /// Holds roles that an object names, so that none of them goes before it is there.
     pub(super) async fn hold_roles(&mut self, roles: &[Oid]) -> Result<()> {
-        self.txn.lock(&object_lock(ids::ROLES), LockStrength::AccessShare).await?;
+        for role in roles {
+            self.txn.lock(&object_lock(*role), LockStrength::AccessShare).await?;
+        }
         self.node.catch_up_with(self.txn).await?;
         roles.iter().try_for_each(|role| self.role(*role).map(|_| ()))
     }
@@ -165,7 +199,7 @@ impl Ddl<'_> {
     }
 
     async fn alter_role(&mut self, name: &RoleName, options: &RoleOptions, text: &TextContext) -> Result<()> {
-        let mut role = (*self.changeable(name)?).clone();
+        let role = self.changeable(name)?;
         let acting = self.acting.clone();
         if role.is_superuser || options.superuser.is_some() {
             acting.must_be_superuser(
@@ -184,12 +218,13 @@ impl Ddl<'_> {
                 return Err(denied("permission denied"));
             }
         }
+        let mut role = self.role_for_update(role.id).await?;
         self.set_options(&mut role, options, text)?;
         self.put_role(role).await
     }
 
     async fn rename_role(&mut self, from: &Ident, to: &Ident) -> Result<()> {
-        let mut role = (*self.named(&RoleName::Named(from.clone()))?).clone();
+        let role = self.named(&RoleName::Named(from.clone()))?;
         let acting = self.acting.clone();
         for (whose, id) in [("session", acting.session.id), ("current", acting.current.id)] {
             if role.id == id {
@@ -203,6 +238,7 @@ impl Ddl<'_> {
         } else if !may_change_roles(&acting.current) {
             return Err(denied("permission denied to rename role"));
         }
+        let mut role = self.role_for_update(role.id).await?;
         role.name = to.name.clone();
         self.put_role(role).await
     }
@@ -238,6 +274,7 @@ impl Ddl<'_> {
                     format!("cannot drop role {} because it is required by the database system", role.name);
                 return Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message));
             }
+            self.lock_and_refresh_roles(role.id, LockStrength::SchemaChange).await?;
             let databases: Vec<Oid> = self.catalog().databases().map(|database| database.id).collect();
             let mut objects = Vec::new();
             for database in databases {
@@ -258,7 +295,7 @@ impl Ddl<'_> {
             }
             let members = catalog.roles.iter().filter(|r| r.member_of.contains_key(&role.id)).cloned();
             for member in members.collect::<Vec<_>>() {
-                let mut member = (*member).clone();
+                let mut member = self.role_for_update(member.id).await?;
                 member.member_of.remove(&role.id);
                 self.put_role(member).await?;
             }
@@ -282,7 +319,7 @@ impl Ddl<'_> {
             let role = self.named(&RoleName::Named(name.clone()))?;
             self.may_grant(&role)?;
             for member in &grant.members {
-                let mut member = (*self.named(member)?).clone();
+                let mut member = self.role_for_update(self.named(member)?.id).await?;
                 let Some(membership) = member.member_of.get_mut(&role.id) else {
                     let message =
                         format!("role \"{}\" is not a member of role \"{}\"", member.name, role.name);
@@ -328,7 +365,7 @@ impl Ddl<'_> {
             }
         };
         for member in members {
-            let mut member = (*self.named(member)?).clone();
+            let mut member = self.role_for_update(self.named(member)?.id).await?;
             if self.catalog().roles.is_member(role.id, member.id) {
                 let message = format!("role \"{}\" is a member of role \"{}\"", role.name, member.name);
                 return Err(SqlError::new(SqlState::INVALID_GRANT, message));
@@ -460,7 +497,11 @@ impl Ddl<'_> {
     }
 
     pub(super) async fn put_role(&mut self, role: Role) -> Result<()> {
-        SqlNode::need_roles(self.txn).await?;
+        // This locks a cluster-wide key, so skip it once a committed role has raised the format.
+        let is_first = self.node.catalog().roles.iter().all(|role| role.id < FIRST_USER_OID);
+        if is_first {
+            SqlNode::need_roles(self.txn).await?;
+        }
         store::write_role(self.txn, &role).await?;
         self.changes.roles.insert(role.id, Some(Arc::new(role)));
         self.changes.count += 1;
@@ -468,7 +509,7 @@ impl Ddl<'_> {
     }
 }
 
-fn may_change_roles(role: &Role) -> bool {
+pub(super) fn may_change_roles(role: &Role) -> bool {
     role.is_superuser || role.creates_roles
 }
 

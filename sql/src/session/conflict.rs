@@ -155,6 +155,9 @@ impl Reader {
                 if id == ids::ROLES {
                     return Some("the roles".to_owned());
                 }
+                if let Some(role) = self.catalog.roles.get(id) {
+                    return Some(format!("role \"{}\"", role.name));
+                }
                 let object = self.catalog.get(id)?;
                 let kind = if object.kind.is_relation() { "relation" } else { object.kind.word() };
                 Some(format!("{kind} \"{}\"", object.name))
