@@ -26,7 +26,13 @@ fn exists(name: &Ident) -> SqlError {
 impl Ddl<'_> {
     /// Creates, changes or drops event triggers.
     pub async fn change_event_triggers(&mut self, statement: &EventTriggerStatement) -> Result<()> {
-        let found = self.lock(self.database).await?;
+        let unlocked = self.catalog().get(self.database).cloned();
+        let owns_one = |database: &TableDesc| {
+            database.event_triggers.iter().any(|trigger| self.must_own_trigger(trigger).is_ok())
+        };
+        // Other roles get only an error or a notice below, and must not lock the database.
+        let may_change = self.acting.current.is_superuser || unlocked.as_deref().is_some_and(owns_one);
+        let found = if may_change { self.lock(self.database).await? } else { unlocked };
         let mut database = TableDesc::clone(&*found.ok_or_else(|| {
             SqlError::new(SqlState::INVALID_CATALOG_NAME, "the database was dropped meanwhile")
         })?);
@@ -82,7 +88,9 @@ impl Ddl<'_> {
             }
         }
         triggers.sort_by(|a, b| a.name.cmp(&b.name));
-        self.put(database).await?;
+        if may_change {
+            self.put(database).await?;
+        }
         Ok(())
     }
 

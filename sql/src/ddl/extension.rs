@@ -18,7 +18,9 @@ impl Ddl<'_> {
     pub async fn create_extension(&mut self, create: &CreateExtension) -> Result<()> {
         let name = &create.name.name;
         // Of two who create it the second one sees the first one's.
-        self.lock_name(self.database, name).await?;
+        if self.may(self.database, Rights::CREATE).is_ok() {
+            self.lock_name(self.database, name).await?;
+        }
         if *name == BUILT_IN.name || self.find_extension(name).is_some() {
             let message = format!("extension \"{name}\" already exists");
             if !create.if_not_exists {

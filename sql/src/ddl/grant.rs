@@ -230,11 +230,10 @@ impl Ddl<'_> {
             holders.push(catalog.database);
         }
         for holder in holders {
-            let Some(holder) = self.lock(holder).await? else { continue };
-            let mut changed = (*holder).clone();
+            let Some(holder) = catalog.get(holder) else { continue };
             for role in &makers {
-                let before = rights_before(&holder, *role, kind);
-                let all = &mut changed.future_rights;
+                let before = rights_before(holder, *role, kind);
+                let mut all = self.default_privileges_for_update(holder.id, *role).await?;
                 let at = all.iter().position(|future| (future.role, future.kind) == (*role, kind));
                 let at = match at {
                     Some(at) => at,
@@ -249,8 +248,8 @@ impl Ddl<'_> {
                 if all[at].list == before {
                     all.remove(at);
                 }
+                self.set_default_privileges(holder.id, *role, all).await?;
             }
-            self.put(changed).await?;
         }
         Ok(())
     }
@@ -308,38 +307,63 @@ impl Ddl<'_> {
             LargeObjects { txn: &mut *self.txn, database }.remove(object).await?;
         }
         let now = self.catalog();
-        let is_granted = |granted: &Granted| by.contains(&granted.to);
-        let is_named = |object: &&Arc<TableDesc>| {
-            let of_future =
-                |future: &FutureRights| by.contains(&future.role) || future.list.iter().any(is_granted);
-            let of_policy = |policy: &PolicyDesc| policy.roles.iter().any(|role| by.contains(role));
-            object.grants.values().flatten().any(is_granted)
-                || object.future_rights.iter().any(of_future)
-                || object.policies.iter().any(of_policy)
-        };
-        let others = now.all().filter(is_here).filter(is_named);
-        for object in others {
-            if let Some(object) = self.lock(object.id).await? {
-                let mut changed = (*object).clone();
-                changed.grants.values_mut().for_each(|list| list.retain(|granted| !is_granted(granted)));
-                changed.future_rights.retain_mut(|future| {
-                    future.list.retain(|granted| !is_granted(granted));
-                    !by.contains(&future.role)
-                        && future.list != rights_before(&object, future.role, future.kind)
-                });
-                // One that was for these roles only goes.
-                changed.policies.retain_mut(|policy| {
-                    policy.roles.retain(|role| !by.contains(role));
-                    !policy.roles.is_empty()
-                });
-                changed.comments.retain(|part, _| match part {
-                    Part::Policy(id) => changed.policies.iter().any(|policy| policy.id == *id),
-                    _ => true,
-                });
-                self.put(changed).await?;
-            }
+        let remaining: Vec<Arc<TableDesc>> = now.all().filter(is_here).cloned().collect();
+        for object in remaining {
+            self.remove_from_default_privileges(&object, &by).await?;
+            self.remove_from_grants_and_policies(&object, &by).await?;
         }
         Ok(())
+    }
+
+    /// DROP OWNED: removes `roles` from the default privileges stored in `holder`.
+    async fn remove_from_default_privileges(&mut self, holder: &TableDesc, roles: &[Oid]) -> Result<()> {
+        let is_removed = |granted: &Granted| roles.contains(&granted.to);
+        for FutureRights { role, list, .. } in &holder.future_rights {
+            if !roles.contains(role) && !list.iter().any(is_removed) || !self.may_clean_up_for(*role) {
+                continue;
+            }
+            let mut entries = self.default_privileges_for_update(holder.id, *role).await?;
+            entries.retain_mut(|entry| {
+                entry.list.retain(|granted| !is_removed(granted));
+                !roles.contains(role) && entry.list != rights_before(holder, *role, entry.kind)
+            });
+            self.set_default_privileges(holder.id, *role, entries).await?;
+        }
+        Ok(())
+    }
+
+    /// DROP OWNED: removes `roles` from the privileges and policies of `object`.
+    async fn remove_from_grants_and_policies(&mut self, object: &TableDesc, roles: &[Oid]) -> Result<()> {
+        let is_removed = |granted: &Granted| roles.contains(&granted.to);
+        let is_target = |policy: &PolicyDesc| policy.roles.iter().any(|role| roles.contains(role));
+        if !object.grants.values().flatten().any(is_removed) && !object.policies.iter().any(is_target) {
+            return Ok(());
+        }
+        if !self.may_clean_up_for(object.owner) {
+            let message = format!("no privileges could be revoked for \"{}\"", object.name);
+            self.notice(SqlState(*b"01006"), message);
+            return Ok(());
+        }
+        let Some(object) = self.lock(object.id).await? else { return Ok(()) };
+        let mut changed = (*object).clone();
+        changed.grants.values_mut().for_each(|list| list.retain(|granted| !is_removed(granted)));
+        // A policy that applied only to these roles is dropped.
+        changed.policies.retain_mut(|policy| {
+            policy.roles.retain(|role| !roles.contains(role));
+            !policy.roles.is_empty()
+        });
+        changed.comments.retain(|part, _| match part {
+            Part::Policy(id) => changed.policies.iter().any(|policy| policy.id == *id),
+            _ => true,
+        });
+        self.put(changed).await?;
+        Ok(())
+    }
+
+    /// Returns whether DROP OWNED may change something that belongs to `owner`. Without this check
+    /// any grantee could lock the object, or remove itself from a restrictive policy.
+    fn may_clean_up_for(&self, owner: Oid) -> bool {
+        may_change_roles(&self.acting.current) || self.catalog().acts_for(self.acting.current.id, owner)
     }
 
     /// An object that a statement names.

@@ -52,9 +52,7 @@ impl Ddl<'_> {
         let mut parents = Vec::new();
         loop {
             for parent in &parents {
-                if let Some(parent) = self.lock(*parent).await? {
-                    self.must_own(&parent)?;
-                }
+                self.lock_own(*parent).await?;
             }
             let mut notices = Vec::new();
             let now = self.bind(|binder| binder.new_table(written, &mut notices));
@@ -83,8 +81,7 @@ impl Ddl<'_> {
     pub(super) async fn inherit(&mut self, child: &Arc<TableDesc>, name: &ObjectName) -> Result<()> {
         self.may_look_in(name.schema.as_deref())?;
         let found = self.find(name).ok_or_else(|| self.undefined(name))?;
-        let parent = self.lock(found.id).await?.ok_or_else(|| self.undefined(name))?;
-        self.must_own(&parent)?;
+        let parent = self.lock_own(found.id).await?.ok_or_else(|| self.undefined(name))?;
         let name = &parent.name;
         let refused = match child {
             _ if child.of.is_some() => Some("cannot change inheritance of typed table".to_owned()),

@@ -16,6 +16,7 @@ mod cast;
 mod column;
 mod constraint;
 mod database;
+mod default_privileges;
 mod dependents;
 mod domain;
 mod event_trigger;
@@ -46,6 +47,7 @@ mod user_type;
 mod view;
 
 pub use column::column_position;
+pub use default_privileges::PendingDefaultPrivileges;
 pub use temporary::Temporary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +83,8 @@ pub struct SchemaChanges {
     pub laid_out: BTreeSet<Oid>,
     /// Likewise, of roles.
     pub roles: BTreeMap<Oid, Option<Arc<Role>>>,
+    /// Changes to default privileges that the commit has yet to write.
+    pub default_privileges: PendingDefaultPrivileges,
     /// Rises with every change, and when some are taken back, for the version of the transaction's own catalog.
     pub count: u64,
     /// Indexes built by this transaction: being built until it ends.
@@ -123,6 +127,7 @@ struct Applied(Arc<Mutex<Option<Last>>>);
 struct Last {
     base: Arc<Catalog>,
     touched: Touched,
+    /// Roles or their default privileges were changed, which `touched` does not show.
     has_roles: bool,
     temporary: Arc<Temporary>,
     made: Arc<Catalog>,
@@ -155,7 +160,7 @@ impl SchemaChanges {
 
     /// Whether nothing was changed.
     pub fn is_empty(&self) -> bool {
-        self.touched.is_empty() && self.roles.is_empty()
+        self.touched.is_empty() && self.roles.is_empty() && self.default_privileges.is_empty()
     }
 
     /// Brings a catalog to where the changes lead; they were committed at `ts`, if at all.
@@ -177,6 +182,7 @@ impl SchemaChanges {
                 (None, _) => catalog.remove(*id),
             }
         }
+        self.default_privileges.overlay(catalog);
         for (id, role) in &self.roles {
             match role {
                 Some(role) => catalog.roles.put(role.clone()),
@@ -197,7 +203,7 @@ impl SchemaChanges {
         if let Some(known) = known.filter(|known| known.made.version == version) {
             return known.made.clone();
         }
-        let has_roles = !self.roles.is_empty();
+        let has_roles = !self.roles.is_empty() || !self.default_privileges.is_empty();
         let goes_on =
             |known: &&Last| !has_roles && !known.has_roles && Arc::ptr_eq(&known.temporary, &self.temporary);
         let mut catalog = match known.filter(goes_on).and_then(|known| self.followed(base, known)) {

@@ -118,10 +118,9 @@ impl Ddl<'_> {
     /// ALTER VIEW, or ALTER TABLE of a view.
     pub(super) async fn alter_view(&mut self, alter: &AlterTable, view: Oid) -> Result<()> {
         for action in &alter.actions {
-            let Some(view) = self.lock(view).await? else {
+            let Some(view) = self.lock_own(view).await? else {
                 return Err(self.undefined(&alter.name));
             };
-            self.must_own(&view)?;
             let mut changed = (*view).clone();
             match action {
                 AlterAction::RenameTable(to) => {

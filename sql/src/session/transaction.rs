@@ -386,10 +386,22 @@ impl Session {
         self.hold_cursors().await?;
         // Functions that their queries call may have left something to look at.
         self.settle_noted().await?;
+        if !self.present_changes().default_privileges.is_empty() {
+            Box::pin(self.write_default_privileges()).await?;
+        }
         if self.has_noted() {
             Box::pin(self.begin_notifying()).await?;
         }
         Ok(())
+    }
+
+    async fn write_default_privileges(&mut self) -> Result<()> {
+        let means = self.means_of_ddl();
+        let txn = self.txn.as_deref_mut().expect("a transaction is committing");
+        // The transaction may have become READ ONLY after it made the change.
+        txn.txn.set_read_only(false);
+        txn.txn.begin_statement().await?;
+        means.ddl(&self.node, txn, "COMMIT").write_default_privileges().await
     }
 
     fn has_noted(&self) -> bool {
