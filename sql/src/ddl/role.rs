@@ -218,6 +218,11 @@ impl Ddl<'_> {
                 return Err(denied("permission denied"));
             }
         }
+        // Nodes rely on this when they skip privilege checks with the leaseholder.
+        if role.id == oids::POSTGRES_ROLE && options.superuser == Some(false) {
+            return Err(SqlError::unsupported("removing SUPERUSER from the bootstrap superuser")
+                .hint("Use NOLOGIN to disable the role."));
+        }
         let mut role = self.role_for_update(role.id).await?;
         self.set_options(&mut role, options, text)?;
         self.put_role(role).await

@@ -41,7 +41,7 @@ fn default_rights(c: &EvalContext, kind: &Datum, owner: u32) -> Result<Datum> {
 
 /// `pg_has_role`: whether a role (`None`: the current one) is a member of another, or may do everything.
 fn has_role(c: &EvalContext, member: Option<&Datum>, role: &Datum) -> Result<Datum> {
-    let roles = source(c)?.roles();
+    let roles = source(c)?.current_roles();
     let find = |role: &Datum| match role {
         Datum::Oid(id) => Ok(*id),
         name => roles.find(text(name)).map(|role| role.id).ok_or_else(|| {

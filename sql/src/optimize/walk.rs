@@ -88,6 +88,25 @@ pub fn has_effects(plan: &Plan) -> bool {
     volatile || acts(plan)
 }
 
+/// Returns whether a plan reads tables and calls functions whose effects may survive a failure of
+/// the statement, such as `setval` or `pg_advisory_lock`.
+pub fn reads_with_side_effects(plan: &Plan) -> bool {
+    fn any(plan: &Plan, test: fn(&Op) -> bool) -> bool {
+        test(&plan.op) || inputs(plan).into_iter().any(|input| any(input, test))
+    }
+    let mut has_effects = any(plan, |op| match op {
+        Op::FunctionScan { sources, .. } => {
+            sources.iter().any(|source| matches!(source, RowSource::Waits { .. }))
+        }
+        _ => false,
+    });
+    for_each_scalar(plan, &mut |scalar| has_effects |= scalar.is_volatile());
+    has_effects
+        && any(plan, |op| {
+            matches!(op, Op::Scan { .. } | Op::Family { .. } | Op::Insert { on_conflict: Some(_), .. })
+        })
+}
+
 fn acts(plan: &Plan) -> bool {
     let waits = |source: &RowSource| match source {
         RowSource::Waits { .. } => true,

@@ -211,6 +211,8 @@ pub struct QueryPlan {
     pub changes_rows: bool,
     /// Whether it matters how often it runs.
     pub has_effects: bool,
+    /// See [`walk::reads_with_side_effects`].
+    pub reads_with_side_effects: bool,
     /// Whether its text and the types of its parameters are [`plain`].
     pub is_plain: bool,
     /// What the rows that it changes have to satisfy.
@@ -313,6 +315,7 @@ fn finish(
     let (places, current) = (std::mem::take(&mut binder.places), std::mem::take(&mut binder.current));
     let (slots, as_of, locks_rows) = binder.finish();
     let (has_effects, returns_rows) = (walk::has_effects(&plan), returns_rows(&plan.op));
+    let reads_with_side_effects = walk::reads_with_side_effects(&plan);
     let mut sequences = Vec::new();
     walk::for_each_scalar(&plan, &mut |scalar| collect_sequences(scalar, &mut sequences));
     let mut sequences: Vec<Oid> = sequences.iter().filter_map(SequenceRef::constant).collect();
@@ -343,6 +346,7 @@ fn finish(
         locks_rows,
         changes_rows,
         has_effects,
+        reads_with_side_effects,
         is_plain,
         rules: Arc::new(rules),
         views,

@@ -62,6 +62,11 @@ impl Needs {
         self.0.values().any(|need| !need.rights.within(Rights::EXECUTE).is_none())
     }
 
+    /// Returns the OIDs of all objects that the statement uses, possibly with duplicates.
+    pub fn objects(&self) -> impl Iterator<Item = Oid> + '_ {
+        self.0.keys().map(|(_, object)| *object)
+    }
+
     /// Fails where a role lacks a right; `current` runs the statement.
     pub fn check(&self, catalog: &Catalog, current: Oid) -> Result<()> {
         self.check_bound(catalog, catalog, current)

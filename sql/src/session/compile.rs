@@ -29,9 +29,11 @@ impl Session {
             let leaving = d.view.catalog.leaving();
             d.generation == generation
                 && d.version == version
+                && d.node_version == base
                 && (leaving.is_empty() || d.detached == self.detached(leaving))
         });
         if !current {
+            let node_version = base;
             let base = self.node.catalog_of(self.database.id);
             let catalog = past.unwrap_or_else(|| self.present_changes().apply(&base));
             let present = self.present();
@@ -51,7 +53,8 @@ impl Session {
                 }
                 let schema = catalog.schema_named(name);
                 let may = |schema: &Arc<TableDesc>| {
-                    !catalog.rights(acting.current.id, schema, Part::Whole).within(Rights::USAGE).is_none()
+                    let schema = present.get(schema.id).unwrap_or(schema);
+                    !present.rights(acting.current.id, schema, Part::Whole).within(Rights::USAGE).is_none()
                 };
                 schema.is_some_and(|schema| catalog.get(schema).is_none_or(may))
             });
@@ -100,6 +103,7 @@ impl Session {
             self.derived = Some(Derived {
                 generation,
                 version: catalog.version,
+                node_version,
                 view,
                 text: Arc::new(text),
                 environment,

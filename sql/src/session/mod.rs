@@ -32,6 +32,7 @@ mod plan_cache;
 mod portal;
 mod ranges;
 mod replay;
+mod revalidate;
 mod role;
 mod routine;
 mod run;
@@ -307,6 +308,8 @@ pub struct Session {
 struct Derived {
     generation: u64,
     version: u64,
+    /// Version of the node's catalog, which supplies roles and privileges also to historical reads.
+    node_version: u64,
     view: Arc<View>,
     text: Arc<TextContext>,
     /// Part of the plan cache's key.

@@ -50,7 +50,14 @@ fn version_at(ts: Timestamp) -> u64 {
 /// The catalog that says who may do what, in a session that sees `catalog`: rights that were revoked do not come back
 /// with the past.
 pub(super) fn catalog_of_rights(node: &SqlNode, catalog: &Arc<Catalog>) -> Arc<Catalog> {
-    if catalog.version >= version_at(Timestamp::ZERO) { node.catalog() } else { Arc::clone(catalog) }
+    if catalog.is_historical() { node.catalog_of(catalog.database) } else { Arc::clone(catalog) }
+}
+
+impl Catalog {
+    /// Returns whether this is the catalog of a historical read.
+    pub fn is_historical(&self) -> bool {
+        self.version >= version_at(Timestamp::ZERO)
+    }
 }
 
 /// The catalog of a database as it was at `ts`.

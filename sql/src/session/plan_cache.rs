@@ -66,6 +66,8 @@ pub struct Executable {
     pub writes: bool,
     /// Whether it reads the catalog itself.
     pub reads_catalog: bool,
+    /// Whether it reads `cairn_internal`.
+    pub reads_store: bool,
     /// Whether it may rest on the catalog or on roles, and on no table's rows, with which it would hear of other nodes' changes.
     pub is_unconfirmed: bool,
     /// Whether it calls users' routines.
@@ -96,7 +98,8 @@ impl Executable {
         tables.0.retain(|(table, _)| above(table).next().is_none());
         let (tables, strengths): (Vec<Arc<TableDesc>>, Vec<LockStrength>) = tables.0.into_iter().unzip();
         let has_objects = !tables.is_empty() || !plan.sequences.is_empty() || plan.needs.has_routines();
-        let is_local = !has_objects && (plan.is_plain || shows_store(&plan.root));
+        let reads_store = shows_store(&plan.root);
+        let is_local = !has_objects && (plan.is_plain || reads_store);
         let is_unconfirmed = !is_local && tables.iter().all(|table| table.is_view());
         let calls = plan.rules.call_routines()
             || calls_routines(&plan.root)
@@ -108,6 +111,7 @@ impl Executable {
             tables,
             strengths,
             reads_catalog,
+            reads_store,
             is_unconfirmed,
             writes: plan.changes_rows || plan.locks_rows,
             plan: plan.clone(),
@@ -119,6 +123,11 @@ impl Executable {
         let tables = self.tables.iter().map(|table| table.id).zip(self.strengths.iter().copied());
         let sequences: &[Oid] = if goes_on { &self.plan.sequences } else { &[] };
         tables.chain(sequences.iter().copied().zip(std::iter::repeat(LockStrength::RowExclusive)))
+    }
+
+    /// Returns whether running the plan can reveal data even if its result is discarded.
+    pub fn may_leak(&self) -> bool {
+        self.calls || self.plan.reads_with_side_effects
     }
 
     /// Whether the first thing that it does to its tables, if there is any, is to lock a row.

@@ -268,6 +268,9 @@ impl Session {
     pub(super) async fn compile_for_values(&mut self, prepared: &Prepared) -> Result<Option<Arc<Compiled>>> {
         let Some(compiled) = self.compile_prepared(prepared).await? else { return Ok(None) };
         let asks = compiled.query.as_ref().is_some_and(|query| query.reads_catalog || query.is_unconfirmed);
+        // A stale name in a `regclass` or similar value would resolve to the wrong object.
+        let asks =
+            asks || prepared.types.iter().any(|ty| ty.kind.element().unwrap_or(ty.kind).names_objects());
         if asks && self.is_of_present(&compiled) && prepared.types.iter().any(|ty| !is_plain_type(ty.kind)) {
             Box::pin(self.node.catch_up(&self.cancel)).await?;
             return Box::pin(self.compile_prepared(prepared)).await;
@@ -322,18 +325,14 @@ impl Session {
                 ),
             ));
         }
-        let (text, encoding) = (self.derived().text.clone(), self.settings.encoding());
-        let mut params = Vec::with_capacity(parameters.len());
-        for (i, (value, ty)) in parameters.iter().zip(types).enumerate() {
-            let ty = Type::new(ty.kind);
-            params.push(match (value, format_at(parameter_formats, i)) {
-                (None, _) => Datum::Null,
-                (Some(bytes), Format::Binary) => {
-                    read_binary(&encoding.binary(bytes, ty.kind, Way::In, &text)?, ty, &text)?
-                }
-                (Some(bytes), Format::Text) => read_text(&encoding.text(bytes, Way::In)?, ty, &text)?,
-            });
-        }
+        let params = match self.read_parameters(types, parameter_formats, parameters) {
+            // Another node may just have added the enum label.
+            Err(_) if types.iter().any(|ty| !is_plain_type(ty.kind)) => {
+                Box::pin(self.node.catch_up(&self.cancel)).await?;
+                self.read_parameters(types, parameter_formats, parameters)?
+            }
+            params => params?,
+        };
         self.last_portal += 1;
         let size = parameters.iter().flatten().map(Bytes::len).sum::<usize>();
         let weight = size_of::<Portal>() + prepared.text.len() + size;
@@ -352,6 +351,28 @@ impl Session {
         });
         self.portals.insert(name.into(), portal);
         Ok(())
+    }
+
+    /// Decodes the parameter values of a Bind message using the cached catalog.
+    fn read_parameters(
+        &mut self,
+        types: &[Type],
+        parameter_formats: &[Format],
+        parameters: &[Option<Bytes>],
+    ) -> Result<Vec<Datum>> {
+        let (text, encoding) = (self.derived().text.clone(), self.settings.encoding());
+        let mut params = Vec::with_capacity(parameters.len());
+        for (i, (value, ty)) in parameters.iter().zip(types).enumerate() {
+            let ty = Type::new(ty.kind);
+            params.push(match (value, format_at(parameter_formats, i)) {
+                (None, _) => Datum::Null,
+                (Some(bytes), Format::Binary) => {
+                    read_binary(&encoding.binary(bytes, ty.kind, Way::In, &text)?, ty, &text)?
+                }
+                (Some(bytes), Format::Text) => read_text(&encoding.text(bytes, Way::In)?, ty, &text)?,
+            });
+        }
+        Ok(params)
     }
 
     /// Execute.

@@ -250,6 +250,12 @@ impl Session {
         self.begin_outermost().await;
         let mark = sink.mark();
         let mut tries = 0;
+        if let Some(txn) = self.txn.as_deref_mut() {
+            txn.txn.expire_watch();
+        }
+        if compiled.query.as_ref().is_some_and(|query| query.reads_store) {
+            Box::pin(self.refresh_privileges()).await?;
+        }
         loop {
             self.ensure_transaction();
             // A cursor cannot run again, and beside steady writers a query would fail at a further crew each time.
@@ -365,8 +371,11 @@ impl Session {
                 let executable = compiled.query.as_ref().expect("a query");
                 if self.reads_unlocked(executable, compiled.version)
                     || self.locks_tables_later(executable, compiled.version)
-                    || self.lock_tables(executable, compiled.version, plans > 1).await?
                 {
+                    break;
+                }
+                if self.lock_tables(executable, compiled.version, plans > 1).await? {
+                    self.schedule_revalidation(executable);
                     break;
                 }
                 *compiled = Box::pin(self.compile_anew(prepared)).await?;
@@ -379,7 +388,15 @@ impl Session {
             sink.row_description(&executable.plan.columns, &[]);
         }
         *has_begun = true;
+        let before_rows = sink.mark();
         let outcome = self.execute_query((&compiled, &*prepared.text), executable, params, fetch, sink).await;
+        if let Some(planned_with) = self.take_revalidation(outcome.as_ref().err())
+            && let Err(error) = Box::pin(self.revalidate(executable, &planned_with)).await
+        {
+            // Only the point fast path has produced a row by now, and it does not flush.
+            sink.rewind(before_rows);
+            return Err(error);
+        }
         if outcome.is_ok()
             && !self.routines.is_inside()
             && let Some(txn) =
@@ -512,6 +529,9 @@ impl Session {
         let Running { compiled, operator, eval, memory, .. } = running;
         let executable = compiled.query.as_ref().expect("a query");
         let batch = self.next_batch(executable, &mut **operator, eval, memory).await;
+        if let Some(planned_with) = self.take_revalidation(batch.as_ref().err()) {
+            Box::pin(self.revalidate(executable, &planned_with)).await?;
+        }
         // Without locks a plan is found right by its snapshot alone, which none of its reads may have drawn so far.
         if let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.is_unchecked())
             && batch.is_ok()

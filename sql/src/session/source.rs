@@ -179,8 +179,12 @@ impl CatalogSource for Source {
         self.0.catalog.roles.clone()
     }
 
+    fn current_roles(&self) -> Roles {
+        self.of_rights().roles.clone()
+    }
+
     fn rights(&self, role: Oid, object: Oid, part: Part) -> Option<(Rights, Rights)> {
-        let catalog = &self.0.catalog;
+        let catalog = self.of_rights();
         // What is built in everybody may use.
         if crate::catalog::system::all_views().any(|view| view.oid == object) {
             return Some((Rights::SELECT, Rights::NONE));
@@ -191,7 +195,7 @@ impl CatalogSource for Source {
         if is_built_in(object) || TypeKind::from_oid(object).is_some() {
             return Some((Rights::USAGE, Rights::NONE));
         }
-        let object = catalog.get(object)?;
+        let object = catalog.get(object).or_else(|| self.0.catalog.get(object))?;
         let grantable = catalog.grantable(role, object, part);
         Some((catalog.rights(role, object, part), grantable))
     }
@@ -221,8 +225,7 @@ impl CatalogSource for Source {
     }
 
     fn acts_for(&self, role: Oid) -> bool {
-        let Inner { catalog, acting, .. } = self.by(Basis::Environment);
-        catalog.acts_for(acting.current.id, role)
+        self.of_rights().acts_for(self.0.acting.current.id, role)
     }
 
     fn is_superuser(&self) -> bool {

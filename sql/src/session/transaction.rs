@@ -11,6 +11,7 @@ use super::notify::Announced;
 use super::plan_cache::Executable;
 use super::portal::PortalState;
 use super::settings::{Modes, Saved};
+use super::view::View;
 use super::{ResultSink, Session, Severity, SqlNode};
 use crate::ast::{self, TransactionModes};
 use crate::catalog::{Catalog, Oid, TableDesc};
@@ -49,6 +50,8 @@ pub struct Transaction {
     /// Its statement reads without having locked objects, by a plan from this version of the catalog; with the snapshot for
     /// which that was found right.
     unlocked: Option<(u64, Option<Timestamp>)>,
+    /// The catalog and roles that the running statement was planned with, until it is revalidated.
+    pub(super) unvalidated: Option<Arc<View>>,
     /// Its snapshots are drawn under a watch.
     is_watched: bool,
     pub(super) changes: SchemaChanges,
@@ -181,6 +184,7 @@ impl Session {
             has_told_error: false,
             locked: Vec::new(),
             unlocked: None,
+            unvalidated: None,
             is_watched: false,
             changes: self.resting.clone(),
             past: None,
@@ -657,6 +661,8 @@ impl Session {
             // Its catalog stays as it was, but rights are those of now.
             if executable.reads_catalog {
                 Box::pin(node.catch_up(&self.cancel)).await?;
+            } else if !executable.plan.is_plain {
+                Box::pin(self.refresh_privileges()).await?;
             }
             self.check_rights(&executable.plan.needs)?;
             return Ok(true);
@@ -672,7 +678,9 @@ impl Session {
             txn.lock_relation(relation, strength).await?;
         }
         let hears_nothing = executable.is_unconfirmed && executable.locks(txn.shared).next().is_none();
-        if executable.reads_catalog || hears_nothing && !self.routines.is_inside() {
+        let cannot_defer = executable.may_leak() || executable.tables.is_empty() && executable.is_unconfirmed;
+        let must_ask = hears_nothing || cannot_defer && !txn.txn.has_fresh_watch();
+        if executable.reads_catalog || must_ask && !self.routines.is_inside() {
             Box::pin(node.catch_up(&self.cancel)).await?;
         } else {
             node.catch_up_with(&txn.txn).await?;

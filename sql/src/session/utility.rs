@@ -69,6 +69,9 @@ impl Session {
                 let types = compiled.parameter_types().to_vec();
                 compiled = Box::pin(self.compile_as_told(&work.statement, &types)).await?;
             }
+        } else if utility_of(&compiled).is_some_and(asks_for_catalog) && !self.routines.is_inside() {
+            Box::pin(self.refresh_privileges()).await?;
+            compiled.planned.query().map_or(Ok(()), |query| self.check_rights(&query.needs))?;
         }
         let utility =
             utility_of(&compiled).ok_or_else(|| SqlError::new(SqlState::INTERNAL, "not a utility"))?;
@@ -180,7 +183,8 @@ impl Session {
                 "SHOW".into()
             }
             Utility::ShowRanges(of) => {
-                // Only then: ranges are shown also where no leaseholder is reached.
+                Box::pin(self.refresh_privileges()).await?;
+                // The bootstrap superuser contacts the leaseholder only for an unknown relation.
                 if self.index_of(of).is_err() {
                     Box::pin(self.node.catch_up(&self.cancel)).await?;
                 }
@@ -436,7 +440,7 @@ impl Session {
     async fn checkpoint(&mut self) -> Result<()> {
         let view = self.derived().view.clone();
         let current = &view.acting.current;
-        if !current.is_superuser && !view.catalog.roles.inherits(current.id, oids::CHECKPOINT) {
+        if !current.is_superuser && !self.present().roles.inherits(current.id, oids::CHECKPOINT) {
             return Err(denied("must be superuser or have privileges of pg_checkpoint to do CHECKPOINT"));
         }
         if self.node.stopped().is_some() {

@@ -580,6 +580,10 @@ pub trait CatalogSource: Send + Sync {
     fn roles(&self) -> Roles {
         Roles::default()
     }
+    /// The roles that decide access: the current ones, also in a historical read.
+    fn current_roles(&self) -> Roles {
+        self.roles()
+    }
     /// The rights of a role on an object or one of its columns, and those that it may grant; `None`: there is no such object.
     fn rights(&self, role: Oid, object: Oid, part: Part) -> Option<(Rights, Rights)> {
         let _ = (role, object, part);
