@@ -99,6 +99,10 @@ pub mod oids {
     pub const SCAN_TABLES: u32 = 3377;
     /// Role `pg_checkpoint`.
     pub const CHECKPOINT: u32 = 4544;
+    /// Role `pg_read_history`. Cairn's own; PostgreSQL releases leave 8000 to 9999 unassigned.
+    pub const READ_HISTORY: u32 = 9901;
+    /// Role `pg_manage_ranges`. Cairn's own.
+    pub const MANAGE_RANGES: u32 = 9902;
     /// Role `pg_signal_backend`.
     pub const SIGNAL_BACKEND: u32 = 4200;
     /// Role `postgres`.

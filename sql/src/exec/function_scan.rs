@@ -12,7 +12,7 @@ use crate::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
 use crate::expr::{Called, Program};
 use crate::func::table::Rows;
 use crate::func::{Builtin, TableFunction, Wait};
-use crate::session::snapshot_name;
+use crate::session::export_snapshot;
 use crate::types::{Datum, TypeKind};
 
 /// Functions whose rows stand beside each other.
@@ -64,10 +64,7 @@ impl FunctionScanPlan {
                     begun.push((function.rows(cx.eval, &values(args, cx)?)?, function.columns.len()));
                     continue;
                 }
-                Source::Waits(_, Wait::Snapshot, _) => {
-                    Box::pin(cx.txn.fix_snapshot()).await?;
-                    Datum::text(snapshot_name(cx.txn.read_ts().await?))
-                }
+                Source::Waits(_, Wait::Snapshot, _) => Datum::text(Box::pin(export_snapshot(cx.txn)).await?),
                 Source::Waits(function, Wait::Object(call), args) => {
                     let args = values(args, cx)?;
                     let is_null = args.iter().any(Datum::is_null);

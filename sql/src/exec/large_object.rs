@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cairn_txn::Txn;
+use cairn_txn::{Txn, TxnOptions};
 use parking_lot::Mutex;
 
 use super::Context;
@@ -149,9 +149,22 @@ impl Served<'_> {
         Ok(Served { objects: objects(cx.txn, &*source)?, node, source, open, function, user })
     }
 
+    /// Reads the latest owner outside the statement's snapshot; `None` if the object was removed.
+    async fn current_owner(&mut self, object: Oid) -> Result<Option<Oid>> {
+        let cancel = self.objects.txn.cancel_token().clone();
+        let mut txn = self.node.db().begin(TxnOptions { read_only: true, cancel, ..TxnOptions::default() });
+        txn.begin_statement().await?;
+        let owner = LargeObjects { txn: &mut txn, database: self.objects.database }.owner(object).await;
+        txn.rollback().await;
+        owner
+    }
+
     /// Fails where there is no such object, or it is another one's.
     async fn check(&mut self, object: Oid) -> Result<()> {
-        let owner = self.objects.owner(object).await?.ok_or_else(|| missing(object))?;
+        let mut owner = self.objects.owner(object).await?.ok_or_else(|| missing(object))?;
+        if self.source.reader().is_some_and(|reader| reader.catalog.is_historical()) {
+            owner = Box::pin(self.current_owner(object)).await?.unwrap_or(owner);
+        }
         if self.source.is_superuser() || self.source.acts_for(owner) {
             return Ok(());
         }

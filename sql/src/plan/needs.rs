@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
-use crate::catalog::{Catalog, Oid, RelationKind};
+use crate::catalog::{Catalog, Oid, RelationKind, TableDesc, oids};
 use crate::expr::Scalar;
 use crate::role::denied;
 use crate::{Result, SqlError};
@@ -113,6 +113,51 @@ impl Needs {
             |id: Oid| catalog.get(id).is_some_and(|object| object.kind == RelationKind::Routine);
         let needed = self.0.iter().filter(|((_, id), _)| is_function(*id));
         Needs(needed.map(|(key, need)| (*key, need.clone())).collect()).check(catalog, current)
+    }
+
+    /// Fails with 42501 unless `reader` may use the versions of the objects in the catalog `past`.
+    /// This is in addition to current privileges and policies.
+    ///
+    /// `is_recent` marks a follower read or an imported snapshot. It shows no more than an open
+    /// REPEATABLE READ transaction could, provided that the definitions it uses are still current.
+    pub fn check_history(
+        &self,
+        catalog: &Catalog,
+        past: &Catalog,
+        reader: Oid,
+        is_recent: bool,
+    ) -> Result<()> {
+        let reads_history = catalog.acts_for(reader, oids::READ_HISTORY);
+        let owns = |object: &TableDesc| catalog.acts_for(reader, object.owner);
+        for ((_, id), need) in &self.0 {
+            let Some(then) = past.get(*id) else { continue };
+            let now = catalog.get(*id);
+            // An old view or routine may run with the privileges of its owner at that time.
+            let is_allowed = match (&then.routine, now) {
+                (Some(_), Some(now)) if (&now.routine, now.owner) == (&then.routine, then.owner) => true,
+                (Some(routine), _) => {
+                    owns(then) && now.is_none_or(|now| owns(now)) || reads_history && !routine.is_definer
+                }
+                _ if !then.kind.is_relation() => true,
+                // Its grants at that time may have been revoked before it was dropped.
+                (None, None) => owns(then) || reads_history && catalog.acts_for(reader, oids::READ_ALL_DATA),
+                (None, Some(now)) => {
+                    let is_dropped = |attnum: i16| now.columns.iter().all(|column| column.attnum != attnum);
+                    let mut used =
+                        then.columns.iter().filter(|column| need.columns.contains_key(&column.attnum));
+                    let is_current = !used.any(|column| is_dropped(column.attnum))
+                        && (!then.is_view() || (&now.view, now.owner) == (&then.view, then.owner));
+                    reads_history || owns(now) && (!then.is_view() || owns(then)) || is_recent && is_current
+                }
+            };
+            if !is_allowed {
+                let message = format!("permission denied for history of {} {}", then.word(), then.name);
+                return Err(denied(message).hint(
+                    "Reading an older version requires ownership or the privileges of pg_read_history.",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Fails where policies hold rows back now that did not in the past by whose catalog the statement was bound.

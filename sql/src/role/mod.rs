@@ -226,7 +226,7 @@ struct StoredMembership {
 
 /// The roles that PostgreSQL has from its beginning, but for the superuser: their members may do what they are called after.
 /// There are no files or programs of the node that some would be for.
-const PREDEFINED: [(Oid, &str); 12] = [
+const PREDEFINED: [(Oid, &str); 14] = [
     (oids::DATABASE_OWNER, "pg_database_owner"),
     (oids::READ_ALL_DATA, "pg_read_all_data"),
     (oids::WRITE_ALL_DATA, "pg_write_all_data"),
@@ -239,6 +239,9 @@ const PREDEFINED: [(Oid, &str); 12] = [
     (4569, "pg_read_server_files"),
     (4570, "pg_write_server_files"),
     (4571, "pg_execute_server_program"),
+    // Cairn's own. The reserved prefix avoids name clashes and keeps them out of pg_dumpall.
+    (oids::READ_HISTORY, "pg_read_history"),
+    (oids::MANAGE_RANGES, "pg_manage_ranges"),
 ];
 
 /// All roles at one version of the catalog.

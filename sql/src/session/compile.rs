@@ -214,8 +214,8 @@ impl Session {
     pub(super) fn check_rights(&mut self, needs: &Needs) -> Result<()> {
         let (view, present) = (self.derived().view.clone(), self.present());
         let role = view.acting.current.id;
-        if self.txn.as_ref().is_some_and(|txn| txn.past.is_some()) {
-            needs.check_policies(&present, &view.catalog, role)?;
+        if let Some(txn) = self.txn.as_ref().filter(|txn| txn.past.is_some()) {
+            return self.check_historical_read(needs, &view.catalog, role, txn.is_past_recent);
         }
         needs.check_bound(&present, &view.catalog, role)
     }

@@ -86,7 +86,7 @@ pub use metrics::SqlMetrics;
 pub use node::{Building, SessionEntry, SqlNode};
 pub use notice_queue::NoticeObserver;
 use notify::{Announced, Settling};
-pub use past::snapshot_name;
+pub use past::export_snapshot;
 use plan_cache::{Compiled, PlanCache};
 use portal::Portal;
 use replay::Journal;

@@ -9,23 +9,30 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_txn::Isolation;
+use cairn_txn::{Isolation, LockStrength, Txn, TxnError};
 
 use super::plan_cache::Compiled;
 use super::portal::Prepared;
+use super::role::acting;
 use super::{Session, SqlNode};
 use crate::ast::{CopySource, Expr, Statement};
 use crate::catalog::cache::CatalogView;
 use crate::catalog::{Catalog, Oid};
 use crate::expr::program::evaluate_constant;
 use crate::plan;
+use crate::plan::needs::Needs;
+use crate::storage::SNAPSHOT_LOCK;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
 use crate::types::{Datum, Type, TypeKind, parse_text};
 use crate::{Result, SqlError, SqlState};
 
 /// How far another node's clock, by which a snapshot was drawn, may be ahead.
 const MAX_AHEAD_MICROS: u64 = 1_000_000;
+
+/// Maximum age of a read that needs no history privilege; about twice the follower read lag.
+const MAX_RECENT_MICROS: u64 = 10_000_000;
 
 /// The AS OF SYSTEM TIME of a statement.
 fn time_of(statement: &Statement) -> Option<&Expr> {
@@ -115,12 +122,13 @@ impl Session {
         if txn.statements > 0 {
             return Err(SqlError::unsupported("AS OF SYSTEM TIME after other statements of a transaction"));
         }
+        let is_recent = self.is_recent(ts);
         let catalog = catalog_at(self.node.clone(), ts, self.database.id).await?;
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.options.as_of = Some(ts);
         (txn.options.read_only, txn.modes.read_only) = (true, true);
         self.settings.show_modes(txn.modes);
-        txn.past = Some(catalog);
+        (txn.past, txn.is_past_recent) = (Some(catalog), is_recent);
         txn.start_over(self.node.db().begin(txn.options.clone()));
         Ok(())
     }
@@ -143,7 +151,35 @@ impl Session {
             let message = format!("invalid snapshot identifier: \"{name}\"");
             return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
         };
-        self.enter_past(ts).await
+        self.enter_past(ts).await?;
+        // Anyone can make up a name. Without a live exporter this is an ordinary historical read.
+        if self.txn.as_ref().is_some_and(|txn| !txn.is_past_recent) {
+            let (locks, _) = Box::pin(self.node.db().reached_locks(&self.cancel)).await?;
+            let key = snapshot_lock(ts);
+            let txn = self.txn.as_deref_mut().expect("checked above");
+            txn.is_past_recent = locks.iter().any(|lock| lock.key == key);
+        }
+        Ok(())
+    }
+
+    fn is_recent(&self, ts: Timestamp) -> bool {
+        self.node.db().store().env().clock.wall_micros() <= ts.micros() + MAX_RECENT_MICROS
+    }
+
+    /// Checks a statement that was bound to the catalog `past` and runs as `role`.
+    pub(super) fn check_historical_read(
+        &self,
+        needs: &Needs,
+        past: &Catalog,
+        role: Oid,
+        is_recent: bool,
+    ) -> Result<()> {
+        let present = self.present();
+        needs.check_bound(&present, past, role)?;
+        // The caller chose the timestamp, so a SECURITY DEFINER function lends no history access.
+        let caller = acting(&self.settings, &self.login, &present.roles).current;
+        needs.check_history(&present, past, caller.id, is_recent)?;
+        needs.check_policies(&present, past, role)
     }
 
     /// The plan of a prepared statement that names a time, made outside the past.
@@ -160,8 +196,12 @@ impl Session {
         let planned = plan::plan(statement, &view, &prepared.given, &self.plan_settings())?;
         if let Some(query) = planned.query() {
             let role = self.derived().view.acting.current.id;
-            query.needs.check_bound(&self.present(), &view.catalog, role)?;
-            query.needs.check_policies(&self.present(), &view.catalog, role)?;
+            let is_recent = self.is_recent(ts);
+            if self.check_historical_read(&query.needs, &view.catalog, role, is_recent).is_err() {
+                // Another node may just have granted the privilege.
+                Box::pin(self.node.catch_up(&self.cancel)).await?;
+                self.check_historical_read(&query.needs, &view.catalog, role, is_recent)?;
+            }
         }
         Ok(Some(Arc::new(Compiled::new(planned, version)?)))
     }
@@ -201,8 +241,24 @@ impl Session {
     }
 }
 
+/// Implements `pg_export_snapshot`: returns the name of the transaction's snapshot, and registers
+/// it cluster-wide with a shared lock that ends with the transaction.
+pub async fn export_snapshot(txn: &mut Txn) -> Result<String> {
+    txn.fix_snapshot().await?;
+    let ts = txn.read_ts().await?;
+    match txn.lock(&snapshot_lock(ts), LockStrength::AccessShare).await {
+        // A historical transaction takes no locks, so it cannot authorize others to read its time.
+        Ok(()) | Err(TxnError::ReadOnly) => Ok(snapshot_name(ts)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn snapshot_lock(ts: Timestamp) -> Bytes {
+    [&[SNAPSHOT_LOCK][..], &ts.0.to_be_bytes()].concat().into()
+}
+
 /// What other transactions call a snapshot, in PostgreSQL's form.
-pub fn snapshot_name(ts: Timestamp) -> String {
+fn snapshot_name(ts: Timestamp) -> String {
     format!("{:08X}-{:08X}-1", ts.0 >> 32, ts.0 as u32)
 }
 

@@ -204,6 +204,10 @@ impl CatalogSource for Source {
         let catalog = self.of_rights();
         let (role, parts) = (self.0.acting.current.id, [Part::Whole, Part::Column(attnum)]);
         let table = catalog.get(table.id).map_or(table, |now| &**now);
+        // Old statistics contain values of old rows and dropped columns.
+        if self.0.catalog.is_historical() && !catalog.acts_for(role, table.owner) {
+            return false;
+        }
         parts.into_iter().any(|part| !catalog.rights(role, table, part).within(Rights::SELECT).is_none())
     }
 

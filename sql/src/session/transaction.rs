@@ -57,6 +57,8 @@ pub struct Transaction {
     pub(super) changes: SchemaChanges,
     /// The catalog of its time, where that is past.
     pub(super) past: Option<Arc<Catalog>>,
+    /// The historical read is a follower read or uses an exported snapshot.
+    pub(super) is_past_recent: bool,
     /// REPEATABLE READ: the partitions that were leaving when it began.
     leaving: Vec<Oid>,
     savepoints: Vec<Named>,
@@ -188,6 +190,7 @@ impl Session {
             is_watched: false,
             changes: self.resting.clone(),
             past: None,
+            is_past_recent: false,
             leaving: leaving_for(&self.node, level(modes.isolation)),
             savepoints: Vec::new(),
             saved,

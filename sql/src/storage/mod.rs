@@ -30,6 +30,9 @@ pub const ADVISORY_LOCK: u8 = 0x23;
 /// The lock-table key of those who announce something.
 pub const NOTIFY_LOCK: u8 = 0x24;
 
+/// First byte of lock-table keys that register exported snapshots.
+pub const SNAPSHOT_LOCK: u8 = 0x28;
+
 /// Index ids of the catalog's own storage.
 pub mod ids {
     /// Roles, by OID. Next to the descriptors: one span has both, whose changes are watched.
