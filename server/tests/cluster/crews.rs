@@ -177,6 +177,8 @@ async fn leases_go_where_they_are_told_and_leave_nodes_that_end() {
     assert_eq!(state(&client, &relocate(1, 3)).await, "42501");
     client.batch_execute("RESET ROLE; ALTER TABLE accounts OWNER TO ann; SET ROLE ann").await.unwrap();
     assert_eq!(state(&client, &relocate(0, 3)).await, "42501", "the catalog is not hers");
+    assert_eq!(state(&client, &relocate(1, 3)).await, "42501", "ownership is not enough");
+    client.batch_execute("RESET ROLE; GRANT pg_manage_ranges TO ann; SET ROLE ann").await.unwrap();
     assert_eq!(state(&client, &relocate(1, 3)).await, "");
     client.batch_execute("RESET ROLE").await.unwrap();
     assert_eq!(holders(&client).await, [1, 3, 3]);

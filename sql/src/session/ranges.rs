@@ -15,14 +15,16 @@ use super::plan_cache::Executable;
 use super::view::View;
 use super::{Format, ResultSink, Session, SqlNode};
 use crate::ast::{Execute, Ident, KeysOf, RelocateLease, SplitAt};
+use crate::catalog::dependency::Part;
 use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
-use crate::catalog::{Oid, TableDesc};
+use crate::catalog::{IndexColumn, Oid, TableDesc, oids};
 use crate::ddl::object_lock;
 use crate::expr::SessionView;
 use crate::inspect::objects::Objects;
 use crate::plan::OutputColumn;
 use crate::plan::needs::Needs;
+use crate::role::denied;
 use crate::storage::entry::TableLayout;
 use crate::storage::{key, size};
 use crate::types::{Datum, Type, TypeKind};
@@ -150,12 +152,8 @@ impl Session {
         self.check_alone(&format!("{tag} {clause}"))?;
         self.node.catch_up(&self.cancel).await?;
         let (table, position) = self.index_of(&split.of)?;
+        self.check_manages_ranges(clause)?;
         let view = Arc::clone(&self.derived().view);
-        if !view.catalog.acts_for(view.acting.current.id, table.owner) {
-            let what = if split.of.index { "index" } else { "table" };
-            let message = format!("must be owner of {what} {}", split.of.name.name);
-            return Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message));
-        }
         if table.indexes[position].is_inverted() {
             let method = table.indexes[position].method.name();
             return Err(SqlError::unsupported(format!("{clause} of an index of type {method}")));
@@ -218,6 +216,7 @@ impl Session {
         const TAG: &str = "ALTER RANGE";
         self.check_alone(TAG)?;
         self.node.catch_up(&self.cancel).await?;
+        self.check_manages_ranges("RELOCATE LEASE")?;
         Box::pin(self.node.db().survey()).await;
         let (captain, to) = self.check_relocation(relocate)?;
         if Box::pin(self.node.db().is_drained(to)).await {
@@ -230,32 +229,16 @@ impl Session {
         Ok(TAG.into())
     }
 
-    /// The captain whose lease is meant, and the node, if this session may give it to that one.
+    /// The captain whose lease is meant, and the node, if that node can hold it.
     fn check_relocation(
         &mut self,
         RelocateLease { range, node }: RelocateLease,
     ) -> Result<(RangeId, NodeId)> {
-        let (view, db) = (Arc::clone(&self.derived().view), Arc::clone(self.node.db()));
-        let known = db.store().known();
+        let known = self.node.db().store().known();
         let found = u64::try_from(range).ok().and_then(|range| known.get(range));
         let found = found.ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_OBJECT, format!("range {range} does not exist"))
         })?;
-        let spans = known.of_crew(found.captain());
-        let has_all = |index| {
-            let (first, behind) = (key::index_prefix(index), key::index_end(index));
-            spans
-                .iter()
-                .all(|(start, end)| start[..] >= first[..] && !end.is_empty() && end[..] <= behind[..])
-        };
-        let owns = |table: &Arc<TableDesc>| {
-            table.indexes.iter().any(|index| has_all(index.id))
-                && view.catalog.acts_for(view.acting.current.id, table.owner)
-        };
-        if !view.acting.current.is_superuser && !view.catalog.tables().any(owns) {
-            let message = format!("must be owner of all that is led with range {range}");
-            return Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message));
-        }
         let mut voters = found.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
         let Some(to) = voters.find(|replica| u64::try_from(node) == Ok(replica.store)).map(|to| to.store)
         else {
@@ -266,6 +249,48 @@ impl Session {
         Ok((found.captain(), to))
     }
 
+    /// Fails unless the current role may change placement. Owning the table is not enough: these
+    /// statements end leases, which can abort other roles' transactions and sessions.
+    fn check_manages_ranges(&mut self, clause: &str) -> Result<()> {
+        if self.present().acts_for(self.current_role(), oids::MANAGE_RANGES) {
+            return Ok(());
+        }
+        Err(denied(format!("must be superuser or have privileges of pg_manage_ranges to use {clause}")))
+    }
+
+    /// Fails unless the current role may list the ranges of an index. Returns whether it may also
+    /// see their boundary keys, which contain column values.
+    fn check_show_ranges(&mut self, table: &TableDesc, position: usize) -> Result<bool> {
+        let (role, catalog) = (self.current_role(), self.present());
+        // A historical transaction passes an old descriptor.
+        let index_id = table.indexes[position].id;
+        let Some(table) = catalog.get(table.id) else { return Ok(false) };
+        let has_policies = catalog.hold_of_policies(role, table) == Hold::Held;
+        let mut needs = Needs::default();
+        needs.add_schema(0, table.schema, None);
+        needs.add(0, table.id, Rights::SELECT);
+        let access = needs.check(&catalog, role);
+        if (access.is_err() || has_policies) && catalog.acts_for(role, oids::MANAGE_RANGES) {
+            return Ok(false);
+        }
+        access?;
+        if has_policies {
+            let message = format!("permission denied for ranges of table {}", table.name);
+            return Err(
+                denied(message).detail("They begin with keys of rows that row-level security may hide.")
+            );
+        }
+        let Some(index) = table.indexes.iter().find(|index| index.id == index_id) else { return Ok(false) };
+        let may_select = |part| !catalog.rights(role, table, part).within(Rights::SELECT).is_none();
+        let may_select_column = |key: &IndexColumn| {
+            let column = key.column().map(|at| &table.columns[at]);
+            column.is_some_and(|column| column.hidden || may_select(Part::Column(column.attnum)))
+        };
+        // Keys of a secondary index end with the primary key.
+        let mut key_columns = index.columns.iter().chain(&table.indexes[0].columns);
+        Ok(may_select(Part::Whole) || index.predicate.is_none() && key_columns.all(may_select_column))
+    }
+
     pub(super) fn show_ranges(
         &mut self,
         of: &KeysOf,
@@ -274,16 +299,7 @@ impl Session {
         formats: &[Format],
     ) -> Result<()> {
         let (table, position) = self.index_of(of)?;
-        // Bounds are keys of rows.
-        let mut needs = Needs::default();
-        needs.add(0, table.id, Rights::SELECT);
-        self.check_rights(&needs)?;
-        let view = Arc::clone(&self.derived().view);
-        if view.catalog.hold_of_policies(view.acting.current.id, &table) == Hold::Held {
-            let message = format!("permission denied for ranges of table {}", table.name);
-            let detail = "They begin with keys of rows that row-level security may hide.";
-            return Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message).detail(detail));
-        }
+        let shows_keys = self.check_show_ranges(&table, position)?;
         // The store that serves it is founded anew, with one range.
         if self.node.stopped().is_some() {
             let hint = "cairn_internal.ranges shows what the store has.";
@@ -302,10 +318,12 @@ impl Session {
             sink.row_description(&columns, &[]);
         }
         let bound = |key: &[u8]| {
-            if key > &first[..] && key < &behind[..] {
+            if key <= &first[..] || key >= &behind[..] {
+                Datum::Null
+            } else if shows_keys {
                 Datum::text(objects.name(key).key)
             } else {
-                Datum::Null
+                Datum::text("<insufficient privilege>")
             }
         };
         for range in ranges.iter() {
