@@ -19,6 +19,7 @@ mod operators;
 mod other_nodes;
 mod pipelines;
 mod plan;
+mod privileges;
 mod ranges;
 mod references;
 mod reruns;
