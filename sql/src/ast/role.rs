@@ -35,6 +35,8 @@ pub enum RoleStatement {
         database: Option<Ident>,
         setting: SettingDefault,
     },
+    /// ALTER SYSTEM: SET and RESET of cluster settings, which are stored with the roles.
+    System(SettingDefault),
 }
 
 /// A role as statements name it.

@@ -15,8 +15,8 @@ use crate::ast::{
     RoleName, SettingDefault,
 };
 use crate::catalog::{Catalog, DatabaseDesc, Oid, RelationKind, TableDesc};
-use crate::role::denied;
-use crate::session::settings::{Settings, flatten};
+use crate::role::{Role, denied};
+use crate::session::settings::{Context, Settings, flatten};
 use crate::session::{Signal, check_signal};
 use crate::storage::large_object;
 use crate::{Result, SqlError, SqlState};
@@ -93,7 +93,7 @@ impl Ddl<'_> {
             DatabaseChange::Setting(setting) => {
                 self.may_choose(setting)?;
                 let described = changed.database.get_or_insert_default();
-                change_settings(&mut described.settings, 0, setting)?;
+                change_settings(&mut described.settings, 0, setting, &self.acting.current)?;
             }
         }
         self.put(changed).await?;
@@ -125,17 +125,50 @@ impl Ddl<'_> {
                 }
                 let mut changed = (*database).clone();
                 let described = changed.database.get_or_insert_default();
-                change_settings(&mut described.settings, role.map_or(0, |role| role.id), setting)?;
+                change_settings(
+                    &mut described.settings,
+                    role.map_or(0, |role| role.id),
+                    setting,
+                    &self.acting.current,
+                )?;
                 self.put(changed).await?;
                 Ok(())
             }
             (Some(role), None) => {
                 let mut role = self.role_for_update(role.id).await?;
-                change_settings(&mut role.settings, 0, setting)?;
+                change_settings(&mut role.settings, 0, setting, &self.acting.current)?;
                 self.put_role(role).await
             }
-            (None, None) => Err(SqlError::unsupported("a setting of all roles in all databases")),
+            (None, None) => {
+                Err(SqlError::unsupported("a setting of all roles in all databases")
+                    .hint("Use ALTER SYSTEM."))
+            }
         }
+    }
+
+    /// Executes ALTER SYSTEM. Fails with 42501 unless the current role is a superuser.
+    pub(super) async fn alter_system(&mut self, change: &SettingDefault) -> Result<()> {
+        let mut row = self.catalog().roles.cluster().clone();
+        let Some(name) = change.name.as_deref().map(Settings::canonical_name) else {
+            self.acting.must_be_superuser("permission denied to perform ALTER SYSTEM RESET ALL")?;
+            row.settings.clear();
+            return self.put_role(row).await;
+        };
+        if !self.acting.current.is_superuser {
+            return Err(denied(format!("permission denied to set parameter \"{name}\"")));
+        }
+        let value = change.value.as_ref().map(|values| flatten(name, values));
+        Settings::check_cluster_setting(name, value.as_deref())?;
+        row.settings.retain(|(_, other, _)| other != name);
+        row.settings.extend(value.map(|value| (0, name.to_owned(), value)));
+        // PostgreSQL also updates open sessions when it reloads its configuration.
+        if Settings::context(name) != Some(Context::Cluster) {
+            self.notice(
+                SqlState::SUCCESS,
+                format!("the new value of \"{name}\" applies to new sessions only"),
+            );
+        }
+        self.put_role(row).await
     }
 
     /// Fails for a role without CREATEDB, which is about to do something to a database.
@@ -243,9 +276,12 @@ fn change_settings(
     settings: &mut Vec<(Oid, String, String)>,
     role: Oid,
     change: &SettingDefault,
+    by: &Role,
 ) -> Result<()> {
     let Some(name) = &change.name else {
-        settings.retain(|(of, ..)| *of != role);
+        // RESET ALL must not lift a limit that a superuser has set.
+        settings
+            .retain(|(of, name, _)| *of != role || Settings::check_right(name, || by.is_superuser).is_err());
         return Ok(());
     };
     let name = Settings::canonical_name(name).to_owned();

@@ -38,6 +38,7 @@ impl Ddl<'_> {
             RoleStatement::Revoke(grant) | RoleStatement::AlterGroup { members: grant, .. } => {
                 self.revoke_roles(grant).await
             }
+            RoleStatement::System(setting) => self.alter_system(setting).await,
             RoleStatement::Setting { role, database, setting } => {
                 self.set_for_role(role.as_ref(), database.as_ref(), setting).await
             }

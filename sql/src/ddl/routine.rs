@@ -15,6 +15,7 @@ use crate::catalog::{Oid, RelationKind, RoutineDesc, TableDesc, oids};
 use crate::expr::Scalar;
 use crate::func::Volatility;
 use crate::plan::NewRoutine;
+use crate::session::settings::Settings;
 use crate::types::{Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
@@ -222,11 +223,13 @@ impl Ddl<'_> {
             }
             *value = given as f32;
         }
+        let check = |name: &str| Settings::check_right(name, || self.acting.current.is_superuser);
         for (name, value) in &options.settings {
             if name.is_empty() {
-                routine.settings.clear();
+                routine.settings.retain(|(name, _)| check(name).is_err());
                 continue;
             }
+            check(name)?;
             routine.settings.retain(|(other, _)| other != name);
             let value = match value {
                 None => continue,

@@ -55,6 +55,26 @@ fn has_role(c: &EvalContext, member: Option<&Datum>, role: &Datum) -> Result<Dat
     Ok(Datum::Bool(is_superuser || roles.is_member(member, role)))
 }
 
+/// Implements `has_parameter_privilege` for `role`, or for the current role.
+///
+/// As in PostgreSQL, the result reflects grants only and ignores whether every role may set the
+/// parameter. GRANT ON PARAMETER is not supported, so only superusers have these privileges.
+fn on_parameter(c: &EvalContext, role: Option<&Datum>, wanted: &Datum) -> Result<Datum> {
+    for privilege in text(wanted).split(',').map(str::trim) {
+        let upper = privilege.to_uppercase();
+        if !matches!(upper.strip_suffix(" WITH GRANT OPTION").unwrap_or(&upper), "SET" | "ALTER SYSTEM") {
+            let message = format!("unrecognized privilege type: \"{privilege}\"");
+            return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
+        }
+    }
+    if role.and_then(Datum::as_str) == Some("public") {
+        return Ok(Datum::Bool(false));
+    }
+    let current = Datum::text(c.session.current_user());
+    let role = role_of(c, role.unwrap_or(&current))?;
+    Ok(Datum::Bool(source(c)?.roles().get(role).is_some_and(|role| role.is_superuser)))
+}
+
 /// A role by OID or name.
 fn role_of(c: &EvalContext, role: &Datum) -> Result<u32> {
     match role {
@@ -252,6 +272,27 @@ static OTHERS: &[Builtin] = &[
         &[TypeKind::InternalChar, OID],
         TypeKind::AclitemArray,
         Body::Context(|c, a| default_rights(c, &a[0], oid(&a[1]))),
+    )
+    .stable(),
+    Builtin::new(
+        "has_parameter_privilege",
+        &[Text, Text],
+        Bool,
+        Body::Context(|c, a| on_parameter(c, None, &a[1])),
+    )
+    .stable(),
+    Builtin::new(
+        "has_parameter_privilege",
+        &[Name, Text, Text],
+        Bool,
+        Body::Context(|c, a| on_parameter(c, Some(&a[0]), &a[2])),
+    )
+    .stable(),
+    Builtin::new(
+        "has_parameter_privilege",
+        &[OID, Text, Text],
+        Bool,
+        Body::Context(|c, a| on_parameter(c, Some(&a[0]), &a[2])),
     )
     .stable(),
     yes!("has_tablespace_privilege"(OID, Text)),

@@ -773,6 +773,9 @@ impl Parser<'_> {
         if self.at_role()? {
             return self.alter_role();
         }
+        if self.eat_word("system")? {
+            return self.alter_system();
+        }
         if let Some(kind) = self.routine_kind() {
             return self.alter_routine(kind);
         }

@@ -61,6 +61,12 @@ impl Parser<'_> {
         Ok(role(RoleStatement::Alter { role: name, options }))
     }
 
+    /// Parses what follows ALTER SYSTEM.
+    pub(super) fn alter_system(&mut self) -> Result<Statement> {
+        let setting = self.setting_default()?.ok_or_else(|| self.unexpected())?;
+        Ok(role(RoleStatement::System(setting)))
+    }
+
     /// DROP ROLE, behind DROP.
     pub(super) fn drop_role(&mut self) -> Result<Statement> {
         self.advance()?;

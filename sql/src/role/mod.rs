@@ -20,6 +20,10 @@ pub use verifier::{NotAVerifier, SALT_BYTES, Verifier};
 /// Newest format of a stored role that this binary reads.
 const FORMAT: u32 = 1;
 
+/// Id of the row of the role table whose `settings` are the cluster settings (ALTER SYSTEM). It is
+/// not a role. Storing it there gives it the same versioning and propagation as role settings.
+pub const CLUSTER_SETTINGS_ROW: Oid = 0;
+
 /// A role at one version of the catalog.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Role {
@@ -248,6 +252,8 @@ const PREDEFINED: [(Oid, &str); 14] = [
 #[derive(Clone, Debug)]
 pub struct Roles {
     by_id: BTreeMap<Oid, Arc<Role>>,
+    /// See [`CLUSTER_SETTINGS_ROW`].
+    cluster: Arc<Role>,
     /// Commit timestamp of their last change, as [`crate::catalog::TableDesc::changed_at`]. Not stored.
     pub changed_at: Timestamp,
 }
@@ -262,7 +268,7 @@ impl Default for Roles {
         });
         let built_in = predefined.chain([Role::postgres()]);
         let by_id = built_in.map(|role| (role.id, Arc::new(role))).collect();
-        Roles { by_id, changed_at: Timestamp::ZERO }
+        Roles { by_id, cluster: Arc::new(Role::new(CLUSTER_SETTINGS_ROW, "")), changed_at: Timestamp::ZERO }
     }
 }
 
@@ -282,9 +288,18 @@ impl Roles {
         self.by_id.values()
     }
 
-    /// Adds or replaces a role.
+    /// Returns the row that holds the cluster settings.
+    pub fn cluster(&self) -> &Role {
+        &self.cluster
+    }
+
+    /// Adds or replaces a role, or the cluster settings.
     pub fn put(&mut self, role: Arc<Role>) {
-        self.by_id.insert(role.id, role);
+        if role.id == CLUSTER_SETTINGS_ROW {
+            self.cluster = role;
+        } else {
+            self.by_id.insert(role.id, role);
+        }
     }
 
     /// Removes a role.
@@ -294,7 +309,7 @@ impl Roles {
 
     /// Whether these are the roles of `other`, whenever they were changed.
     pub fn are(&self, other: &Roles) -> bool {
-        self.by_id == other.by_id
+        self.by_id == other.by_id && self.cluster == other.cluster
     }
 
     /// Whether `member` is `role`, or a member of it, or of a member of it.

@@ -325,7 +325,7 @@ impl Session {
         let login = node.admit(&client.user)?;
         let database = if client.database.is_empty() { &client.user } else { &client.database };
         let database = node.enter(database, &login)?;
-        let mut settings = Settings::new(&client.user);
+        let mut settings = Settings::of_cluster(&client.user, &node.catalog().roles);
         if node.stopped().is_some() {
             settings.fix("in_hot_standby", "on");
         }

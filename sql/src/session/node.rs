@@ -172,6 +172,11 @@ impl SqlNode {
         system_key(ids::COUNTERS, counters::SECRET)
     }
 
+    /// Returns the key of the catalog's format version, which the first node to open a store writes.
+    pub(super) fn format_key() -> Bytes {
+        system_key(ids::COUNTERS, counters::FORMAT)
+    }
+
     /// Has builds that do not know of roles refuse the store from `txn`'s commit on.
     pub async fn need_roles(txn: &mut Txn) -> Result<()> {
         let key = system_key(ids::COUNTERS, counters::FORMAT);
@@ -188,8 +193,9 @@ impl SqlNode {
         stopped: Option<SqlError>,
     ) -> Result<Arc<SqlNode>> {
         spill::remove_left(&*db.store().env().temporary).map_err(cairn_txn::TxnError::Storage)?;
+        super::settings::bootstrap(&db, &[]).await?;
         let watch = db.ask_watch().await?;
-        let format_key = system_key(ids::COUNTERS, counters::FORMAT);
+        let format_key = SqlNode::format_key();
         update_key(&db, &TxnOptions::default(), &format_key, &mut |value| {
             let format = match value {
                 None => FIRST_FORMAT,

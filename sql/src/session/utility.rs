@@ -332,6 +332,10 @@ impl Session {
                 }
                 self.schema_change(utility, sink).await?
             }
+            Utility::Role(statement) if matches!(**statement, RoleStatement::System(_)) => {
+                self.check_alone(verb(utility))?;
+                self.schema_change(utility, sink).await?
+            }
             Utility::CreateDatabase(_) | Utility::DropDatabase(_) => {
                 self.check_alone(verb(utility))?;
                 self.schema_change(utility, sink).await?
@@ -1276,6 +1280,7 @@ pub(super) fn verb(utility: &Utility) -> &'static str {
             | RoleStatement::Rename { .. }
             | RoleStatement::Setting { .. }
             | RoleStatement::AlterGroup { .. } => "ALTER ROLE",
+            RoleStatement::System(_) => "ALTER SYSTEM",
             RoleStatement::Drop { .. } => "DROP ROLE",
             RoleStatement::Grant(_) => "GRANT ROLE",
             RoleStatement::Revoke(_) => "REVOKE ROLE",

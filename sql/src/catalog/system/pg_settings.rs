@@ -21,7 +21,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("unit", d.unit.map_or(Datum::Null, text)),
                 ("category", text("Cairn")),
                 ("short_desc", text(d.about)),
-                ("context", text(if d.is_fixed { "internal" } else { "user" })),
+                ("context", text(d.context.name())),
                 ("vartype", text(d.kind)),
                 ("source", text(if s.value == s.reset { "default" } else { "session" })),
                 ("min_val", bound(d.bounds.map(|(min, _)| min))),

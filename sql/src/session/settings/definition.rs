@@ -65,7 +65,42 @@ pub struct Definition {
     pub about: &'static str,
 }
 
+/// Who can change a parameter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Context {
+    /// Every role.
+    User,
+    /// Superusers.
+    Superuser,
+    /// Superusers, with ALTER SYSTEM only.
+    Cluster,
+    /// The parameter is read-only.
+    Internal,
+}
+
+impl Context {
+    /// Returns the value of `pg_settings.context`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Context::User => "user",
+            Context::Superuser => "superuser",
+            Context::Cluster => "sighup",
+            Context::Internal => "internal",
+        }
+    }
+}
+
 impl Definition {
+    /// Returns who can change the parameter.
+    pub fn context(&self) -> Context {
+        match self.kind {
+            Kind::Fixed => Context::Internal,
+            _ if CLUSTER_ONLY.contains(&self.name) => Context::Cluster,
+            _ if SUPERUSER_ONLY.contains(&self.name) => Context::Superuser,
+            _ => Context::User,
+        }
+    }
+
     /// What `pg_settings` tells of it.
     pub fn describe(&self) -> Described {
         let (unit, kind, bounds, values) = match self.kind {
@@ -77,8 +112,7 @@ impl Definition {
             Kind::Only("on" | "off") => (None, "bool", None, &[][..]),
             _ => (None, "string", None, &[][..]),
         };
-        let is_fixed = matches!(self.kind, Kind::Fixed);
-        Described { name: self.name, about: self.about, unit, kind, bounds, values, is_fixed }
+        Described { name: self.name, about: self.about, unit, kind, bounds, values, context: self.context() }
     }
 }
 
@@ -167,7 +201,7 @@ static OWN: &[Definition] = &[
     ),
     setting(
         "default_transaction_isolation",
-        "serializable",
+        "read committed",
         ISOLATION,
         "Isolation level of new transactions.",
     ),
@@ -260,7 +294,7 @@ static OWN: &[Definition] = &[
         Kind::Bool,
         "Whether this transaction is deferrable: a reading one first waits for those that may write.",
     ),
-    setting("transaction_isolation", "serializable", ISOLATION, "Isolation level of this transaction."),
+    setting("transaction_isolation", "read committed", ISOLATION, "Isolation level of this transaction."),
     setting("transaction_read_only", "off", Kind::Bool, "Read-only status of this transaction."),
     setting(
         "work_mem",
@@ -269,6 +303,57 @@ static OWN: &[Definition] = &[
         "Memory of each sort and hash before it goes to temporary files.",
     ),
     setting("xmloption", "content", Kind::Only("content"), "What XML without a mark is."),
+];
+
+/// Parameters that have one value for the whole cluster.
+static CLUSTER_ONLY: &[&str] = &[];
+
+/// Parameters that only superusers can change, as in PostgreSQL 15.
+static SUPERUSER_ONLY: &[&str] = &[
+    "allow_in_place_tablespaces",
+    "allow_system_table_mods",
+    "backtrace_functions",
+    "commit_delay",
+    "compute_query_id",
+    "deadlock_timeout",
+    "debug_discard_caches",
+    "dynamic_library_path",
+    "ignore_checksum_failure",
+    "jit_dump_bitcode",
+    "lc_messages",
+    "lo_compat_privileges",
+    "log_duration",
+    "log_error_verbosity",
+    "log_executor_stats",
+    "log_lock_waits",
+    "log_min_duration_sample",
+    "log_min_duration_statement",
+    "log_min_error_statement",
+    "log_min_messages",
+    "log_parameter_max_length",
+    "log_parser_stats",
+    "log_planner_stats",
+    "log_replication_commands",
+    "log_statement",
+    "log_statement_sample_rate",
+    "log_statement_stats",
+    "log_temp_files",
+    "log_transaction_sample_rate",
+    "max_stack_depth",
+    "session_preload_libraries",
+    "session_replication_role",
+    "temp_file_limit",
+    "track_activities",
+    "track_counts",
+    "track_functions",
+    "track_io_timing",
+    "track_wal_io_timing",
+    "update_process_title",
+    "wal_compression",
+    "wal_consistency_checking",
+    "wal_init_zero",
+    "wal_recycle",
+    "zero_damaged_pages",
 ];
 
 /// Values that PostgreSQL takes and does not list: name, value, what SHOW prints.

@@ -9,6 +9,7 @@
 //! force and the one that a commit leaves, and what a rollback returns to is a saved pair. Sets are
 //! copied only when changed. The modes of a transaction are its own ([`Modes`]) and only shown here.
 
+mod cluster;
 mod definition;
 mod value;
 
@@ -28,11 +29,10 @@ use crate::types::context::{DateOrder, DateStyle, IntervalStyle, TextContext};
 use crate::types::encoding::Encoding;
 use crate::{Result, SqlError, SqlState};
 
+pub use cluster::bootstrap;
+pub use definition::Context;
 use definition::{DEFINITIONS, Kind, LEVELS};
 use value::{Value, parse, parse_after, parse_bool, split_names, time_zone};
-
-/// The setting that only superusers change.
-const FOR_SUPERUSERS: &str = "session_replication_role";
 
 #[derive(Clone, Debug, PartialEq)]
 struct Values {
@@ -57,8 +57,8 @@ pub struct Described {
     pub bounds: Option<(i64, i64)>,
     /// Values of an enum.
     pub values: &'static [&'static str],
-    /// Whether a session can change it.
-    pub is_fixed: bool,
+    /// Who can change it.
+    pub context: Context,
 }
 
 /// The modes of a transaction.
@@ -189,16 +189,27 @@ impl Settings {
         Encoding::numbered(self.number("client_encoding")).unwrap_or_default()
     }
 
+    /// Returns who can change a parameter, or `None` for an unknown or user-defined name.
+    pub fn context(name: &str) -> Option<Context> {
+        if name.eq_ignore_ascii_case("plpgsql.variable_conflict") {
+            return Some(Context::Superuser);
+        }
+        find(name).map(|index| DEFINITIONS[index].context())
+    }
+
     /// Whether every role may give a setting any of its values.
     pub fn is_ordinary(name: &str) -> bool {
-        !is_identity(name) && !name.eq_ignore_ascii_case(FOR_SUPERUSERS)
+        !is_identity(name) && Settings::context(name) != Some(Context::Superuser)
     }
 
     /// Fails for a setting that only superusers change.
     pub fn check_right(name: &str, is_superuser: impl FnOnce() -> bool) -> Result<()> {
-        match !name.eq_ignore_ascii_case(FOR_SUPERUSERS) || is_superuser() {
+        match Settings::context(name) != Some(Context::Superuser) || is_superuser() {
             true => Ok(()),
-            false => Err(denied(format!("permission denied to set parameter \"{FOR_SUPERUSERS}\""))),
+            false => Err(denied(format!(
+                "permission denied to set parameter \"{}\"",
+                Settings::canonical_name(name)
+            ))),
         }
     }
 
@@ -240,6 +251,15 @@ impl Settings {
 
     /// Sets a setting; `None`: to its value at the session's start.
     pub fn set(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
+        match Settings::context(name) {
+            Some(Context::Internal) => Err(cannot_change(Settings::canonical_name(name), "")),
+            Some(Context::Cluster) => Err(cannot_change(Settings::canonical_name(name), " now")),
+            _ => self.assign(name, value, local),
+        }
+    }
+
+    /// Like [`Settings::set`], but also accepts parameters that sessions cannot change.
+    fn assign(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
         let Some(index) = find(name) else {
             return self.set_custom(name, value, local);
         };
@@ -535,6 +555,10 @@ fn check_custom_name(name: &str) -> Result<()> {
     };
     let message = || format!("invalid configuration parameter name \"{name}\"");
     detail.map_or(Ok(()), |detail| Err(SqlError::new(SqlState::INVALID_NAME, message()).detail(detail)))
+}
+
+fn cannot_change(name: &str, suffix: &str) -> SqlError {
+    SqlError::new(SqlState(*b"55P02"), format!("parameter \"{name}\" cannot be changed{suffix}"))
 }
 
 /// The error for a name that no setting has.

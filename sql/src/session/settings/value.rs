@@ -131,9 +131,7 @@ pub fn parse_after(definition: &Definition, text: &str, before: &str, initial: b
             Err(SqlError::unsupported(format_args!("{name} = {shown}")))
         }
         Kind::Fixed if initial => value(text, 0),
-        Kind::Fixed => {
-            Err(SqlError::new(SqlState(*b"55P02"), format!("parameter \"{name}\" cannot be changed")))
-        }
+        Kind::Fixed => Err(super::cannot_change(name, "")),
     }
 }
 

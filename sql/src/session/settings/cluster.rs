@@ -1,0 +1,76 @@
+//! Cluster settings: defaults for every session on every node, changed by ALTER SYSTEM.
+
+use std::sync::Arc;
+
+use cairn_kv::seam::BoxFuture;
+use cairn_txn::{Db, Txn, TxnOptions};
+
+use super::definition::DEFINITIONS;
+use super::{Context, Settings, cannot_change, find, unknown};
+use crate::Result;
+use crate::catalog::store::{system_key, write_role};
+use crate::role::{CLUSTER_SETTINGS_ROW, Role, Roles};
+use crate::session::SqlNode;
+use crate::session::role::is_identity;
+use crate::storage::ids;
+
+impl Settings {
+    /// Returns the built-in defaults for `user`, overridden by the cluster settings.
+    pub fn of_cluster(user: &str, roles: &Roles) -> Settings {
+        let mut settings = Settings::new(user);
+        for (_, name, value) in &roles.cluster().settings {
+            // A value that another version accepted must not prevent logins.
+            if let Err(error) = settings.assign(name, Some(value), false) {
+                tracing::warn!(setting = name, %error, "ignored an invalid cluster setting");
+            }
+        }
+        settings
+    }
+
+    /// Checks that `name` can be set for the cluster and that `value`, if given, is valid.
+    ///
+    /// Fails with 42704 for an unknown name, 55P02 for a parameter that is read-only or belongs to
+    /// one session or transaction, and as SET does for an invalid value.
+    pub fn check_cluster_setting(name: &str, value: Option<&str>) -> Result<()> {
+        let definition = &DEFINITIONS[find(name).ok_or_else(|| unknown(name))?];
+        let mut trial = Settings::new("");
+        let is_transaction_mode = trial.default_modes().show(definition.name).is_some();
+        if definition.context() == Context::Internal || is_identity(name) || is_transaction_mode {
+            return Err(cannot_change(definition.name, ""));
+        }
+        trial.assign(name, value, false)
+    }
+}
+
+/// Stores `initial` (names and values) as the settings of a new cluster. Must run before
+/// [`SqlNode::open`], and does nothing if the cluster already has its settings.
+///
+/// A store that has a catalog but no cluster settings dates from when SERIALIZABLE was the built-in
+/// default. Its applications may depend on that, so the level is stored instead of `initial`.
+pub fn bootstrap<'a>(db: &'a Arc<Db>, initial: &'a [(String, String)]) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let mut txn = db.begin(TxnOptions::default());
+        let outcome = store_if_absent(&mut txn, initial).await;
+        txn.rollback().await;
+        outcome
+    })
+}
+
+async fn store_if_absent(txn: &mut Txn, initial: &[(String, String)]) -> Result<()> {
+    txn.begin_statement().await?;
+    // The lock orders nodes that start at the same time.
+    if txn.get_for_update(&system_key(ids::ROLES, CLUSTER_SETTINGS_ROW.into())).await?.is_some() {
+        return Ok(());
+    }
+    let mut row = Role::new(CLUSTER_SETTINGS_ROW, "");
+    if txn.get(&SqlNode::format_key()).await?.is_some() {
+        row.settings.push((0, "default_transaction_isolation".into(), "serializable".into()));
+    } else {
+        for (name, value) in initial {
+            row.settings.push((0, Settings::canonical_name(name).to_owned(), value.clone()));
+        }
+    }
+    write_role(txn, &row).await?;
+    txn.commit().await?;
+    Ok(())
+}
