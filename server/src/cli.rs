@@ -15,7 +15,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use self::node::NodeCommand;
 use crate::cluster::admin::{self, DRAIN_TIMEOUT};
 use crate::cluster::cluster_name;
-use crate::config::{ConfigFile, Locality, parse_bytes, parse_duration, parse_locality};
+use crate::config::{ConfigFile, Locality, parse_bytes, parse_duration, parse_locality, parse_setting};
 use crate::debug;
 use crate::demo::Demo;
 use crate::error::{Error, Result, reason};
@@ -166,6 +166,12 @@ struct StartArgs {
         value_delimiter = ','
     )]
     join: Option<Vec<String>>,
+
+    /// Initial cluster setting, such as default_transaction_isolation=serializable; repeatable
+    ///
+    /// Applies only when the cluster is created: give the same on all of its first nodes. Use ALTER SYSTEM afterwards.
+    #[arg(long, value_name = "NAME=VALUE", env = "CAIRN_BOOTSTRAP_SETTING", hide_env_values = true)]
+    bootstrap_setting: Option<Vec<String>>,
 
     /// Where /health and /metrics are served; "none": nowhere [default: 127.0.0.1:26434]
     #[arg(long, value_name = "HOST:PORT", env = "CAIRN_HTTP_ADDR", hide_env_values = true)]
@@ -352,12 +358,14 @@ fn start(args: StartArgs) -> Result<()> {
     };
     let defaults = NodeConfig::default();
     let http_addr = args.http_addr.or(file.http_addr).or(defaults.http_addr);
+    let settings = args.bootstrap_setting.or(file.bootstrap_setting).unwrap_or_default();
     let config = NodeConfig {
         store: args.store.or(file.store).unwrap_or(defaults.store),
         sql_addr: args.sql_addr.or(file.sql_addr).unwrap_or(defaults.sql_addr),
         rpc_addr: args.rpc_addr.or(file.rpc_addr).unwrap_or(defaults.rpc_addr),
         advertise_addr: args.advertise_addr.or(file.advertise_addr),
         join: args.join.or(file.join).unwrap_or(defaults.join),
+        bootstrap_settings: settings.iter().map(|text| parse_setting(text)).collect::<Result<_>>()?,
         locality: args.locality.or(file.locality).map_or(defaults.locality, |locality| locality.0),
         http_addr: http_addr.filter(|addr| addr != "none"),
         certs_dir: args.certs_dir.or(file.certs_dir),

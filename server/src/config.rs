@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_sql::session::settings::Settings;
 use serde::Deserialize;
 
 use crate::cli::LogLevel;
@@ -22,6 +23,8 @@ pub struct ConfigFile {
     pub advertise_addr: Option<String>,
     /// `--join`
     pub join: Option<Vec<String>>,
+    /// `--bootstrap-setting`
+    pub bootstrap_setting: Option<Vec<String>>,
     /// `--locality`
     pub locality: Option<Locality>,
     /// `--http-addr`
@@ -113,6 +116,14 @@ impl TryFrom<String> for Locality {
     fn try_from(text: String) -> Result<Locality, String> {
         parse_locality(&text)
     }
+}
+
+/// Splits `NAME=VALUE` and checks that it is a valid cluster setting.
+pub fn parse_setting(text: &str) -> Result<(String, String)> {
+    let invalid = |why: &str| Error::new(format!("invalid --bootstrap-setting \"{text}\": {why}"));
+    let (name, value) = text.split_once('=').ok_or_else(|| invalid("expected NAME=VALUE"))?;
+    Settings::check_cluster_setting(name, Some(value)).map_err(|error| invalid(error.message()))?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Reads a locality.

@@ -59,6 +59,8 @@ pub struct NodeConfig {
     pub certs_dir: Option<PathBuf>,
     /// Whether every client may connect unencrypted, and log in as a role that has no password.
     pub insecure: bool,
+    /// Names and values of the cluster settings of a new cluster. An existing cluster ignores them.
+    pub bootstrap_settings: Vec<(String, String)>,
     /// Bytes of the block cache.
     pub cache_bytes: usize,
     /// Sessions at a time.
@@ -90,6 +92,7 @@ impl Default for NodeConfig {
             http_addr: Some("127.0.0.1:26434".into()),
             certs_dir: None,
             insecure: false,
+            bootstrap_settings: Vec::new(),
             cache_bytes: 256 << 20,
             max_connections: 1000,
             superuser_reserved_connections: None,

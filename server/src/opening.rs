@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_kv::engine::{RocksEngine, RocksOptions};
 use cairn_kv::seam::Env;
 use cairn_raft::{Founding, Store};
+use cairn_sql::session::settings;
 use cairn_txn::{Db, DbConfig, Sizing};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
@@ -129,6 +130,8 @@ impl Opening {
         let db = Db::open(Arc::clone(&store), config).await.map_err(|error| cannot(&error))?;
         place.opens(Opened { store, db: Arc::clone(&db) });
         env.runtime.spawn("replication", Box::pin(replication::run(Arc::clone(&place))));
+        let bootstrap = once_available(&db, || settings::bootstrap(&db, &self.config.bootstrap_settings));
+        bootstrap.await.map_err(|error| cannot(&error.message()))?;
         let sql = open_sql(&db).await.map_err(|error| cannot(&error.message()))?;
         let _ = place.sql_metrics.set(sql.metrics().clone());
         let member = Member { peer: place.peer(), token: place.file.token().to_vec().into() };
