@@ -23,6 +23,8 @@ enum Role {
     Works,
     /// It reads registers.
     Reads,
+    /// Runs the bank under READ COMMITTED, sharing accounts and history with the SERIALIZABLE clients.
+    ReadCommitted,
 }
 
 /// Longest pause between two steps: histories are kept in memory.
@@ -75,6 +77,7 @@ impl Clients {
         let mut tasks = JoinSet::new();
         let roles = parts.iter().flat_map(|part| {
             let roles: &[Role] = match part.workload {
+                Workload::Bank => &[Role::Works, Role::ReadCommitted],
                 Workload::Register => &[Role::Works, Role::Reads],
                 Workload::References => &[Role::Works; 4],
                 _ => &[Role::Works],
@@ -127,6 +130,7 @@ async fn work(
         };
         let step = match role {
             Role::Works => workload::step(workload, client, &context).await,
+            Role::ReadCommitted => workload::step(Workload::Committed, client, &context).await,
             Role::Reads => register::look(client, &context).await,
         };
         if let Err(failure) = workload::settle(step, client, &context.recorder).await {

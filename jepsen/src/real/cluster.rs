@@ -315,6 +315,8 @@ pub async fn connect(
 > {
     let mut config = tokio_postgres::Config::new();
     config.host(address.ip().to_string()).port(address.port()).user("postgres");
+    // The checkers assume SERIALIZABLE unless a workload requests another level.
+    config.options("-c default_transaction_isolation=serializable");
     config.connect(NoTls).await
 }
 

@@ -30,8 +30,14 @@ pub struct SqlClient {
 impl SqlClient {
     /// Connects; `id` is the session's process id.
     pub fn new(node: &Arc<SqlNode>, id: u32) -> Result<SqlClient, SqlError> {
-        let client =
-            ClientInfo { user: "postgres".into(), database: "postgres".into(), ..ClientInfo::default() };
+        // The checkers assume SERIALIZABLE unless a workload requests another level.
+        let settings = vec![("default_transaction_isolation".into(), "serializable".into())];
+        let client = ClientInfo {
+            user: "postgres".into(),
+            database: "postgres".into(),
+            settings,
+            ..ClientInfo::default()
+        };
         let mut session = Session::new(node, id, client)?;
         session.will_settle();
         let runtime = Arc::clone(&node.db().store().env().runtime);

@@ -15,6 +15,8 @@ use cairn_jepsen::sim::sql_client::{Message, SqlClient};
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
 use cairn_kv::sim::Machine;
 use cairn_kv::version;
+use cairn_sql::catalog::store::system_key;
+use cairn_sql::role::CLUSTER_SETTINGS_ROW;
 use cairn_sql::session::SqlNode;
 use cairn_sql::storage::{ids, key::index_prefix, row};
 use tokio_postgres::{NoTls, SimpleQueryMessage};
@@ -175,7 +177,12 @@ fn state(engine: &dyn Engine) -> State {
                 Cf::History => version::parse_history_key(iter.key()).expect("a version's key").0,
                 _ => iter.key(),
             };
-            if user_key.starts_with(&index_prefix(ids::NODES)) || user_key == SqlNode::secret_key() {
+            // Only the binary is given cluster settings.
+            let is_settings = user_key == system_key(ids::ROLES, CLUSTER_SETTINGS_ROW.into());
+            if is_settings
+                || user_key.starts_with(&index_prefix(ids::NODES))
+                || user_key == SqlNode::secret_key()
+            {
                 // The simulated node is put together without a place among others; each cluster has its own secret.
                 iter.next();
                 continue;

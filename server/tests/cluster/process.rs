@@ -3,6 +3,9 @@
 #[path = "../node/port.rs"]
 mod port;
 
+#[path = "../node/settings.rs"]
+mod settings;
+
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -111,6 +114,7 @@ impl Node {
             // The tests' SQL clients have no credentials. Nodes still verify each other.
             command.arg("--insecure").arg("--certs-dir").arg(certs);
         }
+        command.args(settings::TEST_SETTINGS.iter().flat_map(|setting| ["--bootstrap-setting", setting]));
         command.args(&self.options);
         if !join.is_empty() {
             let addresses: Vec<String> = join.iter().map(|port| format!("127.0.0.1:{port}")).collect();

@@ -131,6 +131,7 @@ fn node_in_its_own_process() {
         sql_addr: "127.0.0.1:0".into(),
         rpc_addr: "127.0.0.1:0".into(),
         http_addr: None,
+        bootstrap_settings: vec![("default_transaction_isolation".into(), "serializable".into())],
         ..NodeConfig::default()
     };
     // Small, so that a round flushes, truncates and recycles.

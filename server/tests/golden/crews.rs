@@ -15,8 +15,9 @@ use cairn_server::demo::Demo;
 use cairn_sql::catalog::FIRST_USER_OID;
 use cairn_sql::storage::key::index_prefix;
 
+use crate::process::settings::TEST_SETTINGS;
 use crate::script::Script;
-use crate::session::Protocol;
+use crate::session::{Protocol, Session};
 use crate::{answers, compare, recorded};
 
 const USUAL: &str = "foreign_key,index,skip_locked";
@@ -45,6 +46,13 @@ fn crews_answer_as_recorded() {
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
         let (runtime, begun) = (cairn_server::cli::runtime().unwrap(), Instant::now());
         let demo = runtime.block_on(lead_apart());
+        let mut setup = Session::connect(demo.nodes()[0].sql_addr(), "postgres");
+        for setting in TEST_SETTINGS {
+            let (name, value) = setting.split_once('=').unwrap();
+            let answer = setup.query(&format!("ALTER SYSTEM SET {name} = '{value}'"));
+            assert!(!answer.contains("ERROR"), "{answer}");
+        }
+        setup.end();
         // At the node that leads the catalog, and at the others.
         let (node, mut report) = (number % 3, String::new());
         let found = answers(&script, demo.nodes()[node].sql_addr(), Protocol::Simple, true);

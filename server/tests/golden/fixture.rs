@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use crate::process::Node;
+use crate::process::{Node, psql};
 use crate::script::Script;
 use crate::session::Protocol;
 use crate::{answers, compare, recorded, render};
@@ -79,7 +79,10 @@ fn the_fixture_store_opens() {
         let check = Command::new(super::cairn()).args(["debug", "check"]).arg(&store).output();
         let check = check.unwrap();
         assert!(check.status.success(), "{}", String::from_utf8_lossy(&check.stdout));
-        let node = Node::start(&store, &[]);
+        let node =
+            Node::start(&store, &["--bootstrap-setting", "default_transaction_isolation=read committed"]);
+        let level = psql(&node, &["SHOW transaction_isolation"]);
+        assert!(level.contains("serializable"), "an existing store keeps its default level: {level}");
         let address = ([127, 0, 0, 1], node.port).into();
         let (path, read) = (folder().join("read.sql"), script("read.sql"));
         let found = answers(&read, address, Protocol::Extended, true);

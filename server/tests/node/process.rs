@@ -2,6 +2,8 @@
 
 #[path = "port.rs"]
 mod port;
+#[path = "settings.rs"]
+pub mod settings;
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
@@ -38,6 +40,9 @@ impl Node {
         }
         if !flags.contains(&"--rpc-addr") {
             command.args(["--rpc-addr", "127.0.0.1:0"]);
+        }
+        if !flags.contains(&"--bootstrap-setting") {
+            command.args(settings::TEST_SETTINGS.iter().flat_map(|setting| ["--bootstrap-setting", setting]));
         }
         command.args(flags).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         #[expect(clippy::zombie_processes, reason = "a Node waits when it is stopped or dropped")]

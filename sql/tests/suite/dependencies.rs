@@ -11,7 +11,7 @@ use cairn_kv::seam::{Rng, Runtime};
 use cairn_sql::SqlState;
 use cairn_sql::catalog::dependency::{ObjectRef, Part};
 use cairn_sql::catalog::{Catalog, FIRST_USER_OID, TableDesc};
-use cairn_sql::session::{ClientInfo, Session, SqlNode};
+use cairn_sql::session::{Session, SqlNode};
 use cairn_txn::DbConfig;
 
 const CLIENTS: u64 = 4;
@@ -125,8 +125,7 @@ fn run(seed: u64) -> u64 {
         let node = SqlNode::open(db).await.expect("opens");
         let mut waiting = Vec::new();
         for id in 0..CLIENTS {
-            let info = ClientInfo { user: "postgres".into(), ..ClientInfo::default() };
-            let session = Session::new(&node, id as u32, info).expect("a session");
+            let session = crate::nodes::session(&node, id as u32);
             let (rng, runtime) = (Seeded::new(rng.next_u64()), Tasks(Arc::clone(&executor)));
             let work = work(session, Arc::clone(&node), rng, runtime, Arc::clone(&counter));
             let (sender, ended) = tokio::sync::oneshot::channel();

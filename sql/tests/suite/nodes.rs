@@ -8,9 +8,15 @@ use cairn_sql::Result;
 use cairn_sql::session::{ClientInfo, Session, SqlNode};
 use cairn_txn::DbConfig;
 
-/// A session of a node.
+/// Opens a superuser session whose default isolation level is SERIALIZABLE.
 pub fn session(node: &Arc<SqlNode>, id: u32) -> Session {
-    let info = ClientInfo { user: "postgres".into(), database: "postgres".into(), ..ClientInfo::default() };
+    let settings = vec![("default_transaction_isolation".into(), "serializable".into())];
+    let info = ClientInfo {
+        user: "postgres".into(),
+        database: "postgres".into(),
+        settings,
+        ..ClientInfo::default()
+    };
     Session::new(node, id, info).expect("a session")
 }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::sink::Rows;
 use crate::world::{Seeded, Tasks, World};
 use cairn_kv::seam::{Rng, Runtime};
-use cairn_sql::session::{ClientInfo, Session, SqlNode};
+use cairn_sql::session::{Session, SqlNode};
 use cairn_sql::{Result, SqlState};
 use cairn_txn::{DbConfig, Faults};
 
@@ -145,9 +145,8 @@ fn run(seed: u64, faults: Faults) -> (u64, u64) {
             "INSERT INTO p SELECT g, g, 0 FROM generate_series(0, 2) g".to_owned(),
         ];
         let client = |id: u32| {
-            let info = ClientInfo { user: "postgres".into(), ..ClientInfo::default() };
             Client {
-                session: Session::new(&node, id, info).expect("a session"),
+                session: crate::nodes::session(&node, id),
                 rng: Seeded::new(rng.next_u64()),
                 runtime: Tasks(Arc::clone(&executor)),
                 committed: Arc::clone(&counts.0),

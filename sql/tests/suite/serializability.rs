@@ -33,7 +33,7 @@ use crate::world::{Seeded, Tasks, World};
 use cairn_kv::engine::Cf;
 use cairn_kv::seam::{Rng, Runtime};
 use cairn_kv::version;
-use cairn_sql::session::{ClientInfo, Session, SqlNode};
+use cairn_sql::session::{Session, SqlNode};
 use cairn_sql::{Result, SqlState};
 use cairn_txn::{DbConfig, Faults};
 
@@ -269,15 +269,12 @@ fn run(seed: u64, faults: Faults) -> std::result::Result<(u64, u64), Violation> 
     let (main_log, main_db) = (Arc::clone(&log), Arc::clone(&db));
     world.executor.run(async move {
         let node = SqlNode::open(main_db).await.expect("opens");
-        let client = |id: u32| {
-            let info = ClientInfo { user: "postgres".into(), ..ClientInfo::default() };
-            Client {
-                shape,
-                session: Session::new(&node, id, info).expect("a session"),
-                rng: Seeded::new(rng.next_u64()),
-                runtime: Tasks(Arc::clone(&executor)),
-                log: Arc::clone(&main_log),
-            }
+        let client = |id: u32| Client {
+            shape,
+            session: crate::nodes::session(&node, id),
+            rng: Seeded::new(rng.next_u64()),
+            runtime: Tasks(Arc::clone(&executor)),
+            log: Arc::clone(&main_log),
         };
         let mut first = client(1);
         let log_table = "CREATE TABLE log (n bigint PRIMARY KEY, tag text NOT NULL)";
@@ -394,8 +391,7 @@ fn with_sessions<F: Future<Output = ()> + Send + 'static>(
     let db = world.open(DbConfig::default());
     world.executor.run(async move {
         let node = SqlNode::open(db).await.expect("opens");
-        let info = || ClientInfo { user: "postgres".into(), ..ClientInfo::default() };
-        let session = |id| Session::new(&node, id, info()).expect("a session");
+        let session = |id| crate::nodes::session(&node, id);
         then(session(1), session(2)).await;
     });
 }
