@@ -202,8 +202,9 @@ async fn go_parallel(
     if plan.access.reverse || plan.limit.is_some() || taking.sieve.is_volatile() {
         return Ok(None);
     }
-    let helpers = cx.eval.session.setting("max_parallel_workers_per_gather");
-    let helpers = helpers.and_then(|value| value.parse().ok()).unwrap_or(0);
+    let limit =
+        |name| cx.eval.session.setting(name).and_then(|value| value.parse::<usize>().ok()).unwrap_or(0);
+    let helpers = limit("max_parallel_workers_per_gather").min(limit("max_parallel_workers"));
     let Some(rest) = cursor.rest().filter(|_| helpers > 0) else { return Ok(None) };
     let passed = Passed { first, last: rest.start.clone(), rows };
     let parallel = ParallelScan::start((cx.txn, cx.node), cx.eval, taking, rest, passed, helpers).await?;

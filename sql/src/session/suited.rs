@@ -8,7 +8,7 @@
 //! right for all values, so that plans can be compared themselves.)
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use super::Session;
 use super::plan_cache::{Compiled, Executable, PlanKey};
@@ -30,16 +30,20 @@ const COSTLY: f64 = 1_000.0;
 pub struct Trials {
     /// Plans that were the same; beyond [`TRIALS`]: one was not.
     same: AtomicU32,
+    /// A custom plan would be wrong, because it would infer other parameter types.
+    is_generic_only: AtomicBool,
 }
 
 impl Trials {
-    fn is_trusted(&self) -> bool {
-        self.same.load(Ordering::Relaxed) == TRIALS
+    /// Returns whether to run the generic plan. `forced` is the choice of `plan_cache_mode`.
+    fn is_settled(&self, forced: Option<bool>) -> bool {
+        self.is_generic_only.load(Ordering::Relaxed)
+            || forced.unwrap_or_else(|| self.same.load(Ordering::Relaxed) == TRIALS)
     }
 
     /// None are made for values.
     pub fn trust(&self) {
-        self.same.store(TRIALS, Ordering::Relaxed);
+        self.is_generic_only.store(true, Ordering::Relaxed);
     }
 
     fn note(&self, same: bool) {
@@ -118,7 +122,7 @@ impl Session {
             return compiled.clone();
         };
         let is_open = !params.is_empty() && executable.direct.is_none() && !executable.tables.is_empty();
-        let is_settled = !is_open || compiled.trials.is_trusted();
+        let is_settled = !is_open || compiled.trials.is_settled(self.settings.forces_generic_plan());
         if let Some(origin) = &prepared.origin {
             let runs = if is_settled { &origin.generic } else { &origin.custom };
             runs.fetch_add(1, Ordering::Relaxed);

@@ -11,7 +11,7 @@ use cairn_sql::catalog::system::{
 use cairn_sql::catalog::{ColumnDesc, IndexColumn, IndexDesc, RelationKind, SequenceDesc, TableDesc, oids};
 use cairn_sql::expr::{EvalContext, SessionView};
 use cairn_sql::func;
-use cairn_sql::session::settings::Described;
+use cairn_sql::session::settings::{Context, Described};
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, modifier, parse_text, text_of};
 
 struct Sample;
@@ -122,7 +122,8 @@ impl CatalogSource for Sample {
             kind: "string",
             bounds: None,
             values: &[],
-            is_fixed: false,
+            default: "UTC".into(),
+            context: Context::User,
         };
         vec![SettingEntry { described: zone, value: "UTC".into(), reset: "UTC".into() }]
     }

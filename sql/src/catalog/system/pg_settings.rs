@@ -27,7 +27,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("min_val", bound(d.bounds.map(|(min, _)| min))),
                 ("max_val", bound(d.bounds.map(|(_, max)| max))),
                 ("enumvals", if d.values.is_empty() { Datum::Null } else { Datum::array(Text, values) }),
-                ("boot_val", text(&s.reset)),
+                ("boot_val", text(&d.default)),
                 ("reset_val", text(&s.reset)),
                 ("pending_restart", flag(false)),
             ])

@@ -112,7 +112,20 @@ impl Definition {
             Kind::Only("on" | "off") => (None, "bool", None, &[][..]),
             _ => (None, "string", None, &[][..]),
         };
-        Described { name: self.name, about: self.about, unit, kind, bounds, values, context: self.context() }
+        let default = match super::parse(self, self.default, true) {
+            Ok(value) if kind == "integer" => value.number.to_string(),
+            _ => self.default.to_owned(),
+        };
+        Described {
+            name: self.name,
+            about: self.about,
+            unit,
+            kind,
+            bounds,
+            values,
+            default,
+            context: self.context(),
+        }
     }
 }
 
@@ -139,7 +152,7 @@ const ISOLATION: Kind = Kind::Enum(&[LEVELS[0].0, LEVELS[1].0, LEVELS[2].0, LEVE
 /// Every setting, sorted by name without regard to case.
 pub static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
     let only = |(name, value)| setting(name, value, Kind::Only(value), "Taken only with this value.");
-    let free = |(name, value, kind)| setting(name, value, kind, "About what Cairn does not have.");
+    let free = |(name, value, kind)| setting(name, value, kind, "Accepted for compatibility; has no effect.");
     let fixed = |(name, value)| setting(name, value, Kind::Fixed, "How the node works.");
     let mut all: Vec<Definition> = OWN.to_vec();
     all.extend(ONLY.iter().copied().map(only));
@@ -194,6 +207,12 @@ static OWN: &[Definition] = &[
     setting("default_table_access_method", "heap", Kind::Only("heap"), "How tables are stored."),
     setting("default_tablespace", "", Kind::Only(""), "Tablespace of new tables: there are none."),
     setting(
+        "default_text_search_config",
+        "pg_catalog.english",
+        Kind::Text,
+        "Default text search configuration.",
+    ),
+    setting(
         "default_transaction_deferrable",
         "off",
         Kind::Bool,
@@ -230,7 +249,12 @@ static OWN: &[Definition] = &[
     reported("is_superuser", "on", Kind::Fixed, "Whether the user is a superuser."),
     setting("jit", "off", Kind::Only("off"), "Just-in-time compilation."),
     setting("lc_collate", "C", Kind::Fixed, "Collation."),
-    setting("lc_ctype", "C", Kind::Fixed, "Character classification."),
+    setting(
+        "lc_ctype",
+        "C",
+        Kind::Fixed,
+        "Locale name reported to clients; case conversion follows Unicode.",
+    ),
     setting("lc_messages", "C", Kind::Only("C"), "Language of messages."),
     setting("lc_monetary", "C", Kind::Only("C"), "Format of monetary amounts."),
     setting("lc_numeric", "C", Kind::Only("C"), "Format of numbers."),
@@ -246,10 +270,22 @@ static OWN: &[Definition] = &[
     setting("max_identifier_length", "63", Kind::Fixed, "Longest name."),
     setting("max_index_keys", "32", Kind::Fixed, "Most columns of an index."),
     setting(
+        "max_parallel_workers",
+        "8",
+        Kind::Int(0, 1024, Unit::None),
+        "Upper bound on max_parallel_workers_per_gather.",
+    ),
+    setting(
         "max_parallel_workers_per_gather",
         "2",
         Kind::Int(0, 1024, Unit::None),
         "Tasks that help with a large scan.",
+    ),
+    setting(
+        "plan_cache_mode",
+        "auto",
+        Kind::Enum(&["auto", "force_generic_plan", "force_custom_plan"]),
+        "Whether prepared statements are planned for their parameter values.",
     ),
     setting("quote_all_identifiers", "off", Kind::Only("off"), "Quotes where SQL is shown."),
     setting("role", "none", Kind::Role, "The role whose rights count; none: the session's user."),
@@ -279,7 +315,7 @@ static OWN: &[Definition] = &[
         "temp_buffers",
         "8MB",
         Kind::Int(100, 1073741823, Unit::Pages),
-        "Most memory of temporary tables, of which there are none.",
+        "Accepted for compatibility; temporary tables use the shared cache.",
     ),
     setting(
         "temp_file_limit",
@@ -378,6 +414,7 @@ static ONLY: &[(&str, &str)] = &[
     ("exit_on_error", "off"),
     ("ignore_checksum_failure", "off"),
     ("jit_dump_bitcode", "off"),
+    ("lo_compat_privileges", "off"),
     ("local_preload_libraries", ""),
     ("log_duration", "off"),
     ("log_executor_stats", "off"),
@@ -385,7 +422,7 @@ static ONLY: &[(&str, &str)] = &[
     ("log_lock_waits", "off"),
     ("log_min_duration_sample", "-1"),
     ("log_min_duration_statement", "-1"),
-    ("log_min_error_statement", "error"),
+    ("log_min_error_statement", "panic"),
     ("log_min_messages", "warning"),
     ("log_parameter_max_length", "-1"),
     ("log_parameter_max_length_on_error", "0"),
@@ -400,9 +437,10 @@ static ONLY: &[(&str, &str)] = &[
     ("password_encryption", "scram-sha-256"),
     ("session_preload_libraries", ""),
     ("stats_fetch_consistency", "none"),
-    ("tcp_keepalives_count", "0"),
-    ("tcp_keepalives_idle", "0"),
-    ("tcp_keepalives_interval", "0"),
+    // The values that the server sets on client sockets, in probes and seconds.
+    ("tcp_keepalives_count", "3"),
+    ("tcp_keepalives_idle", "30"),
+    ("tcp_keepalives_interval", "30"),
     ("tcp_user_timeout", "0"),
     ("temp_tablespaces", ""),
     ("timezone_abbreviations", "Default"),
@@ -416,7 +454,7 @@ static ONLY: &[(&str, &str)] = &[
     // Of PostgreSQL 17, whose pg_restore sets it.
     ("transaction_timeout", "0"),
     ("transform_null_equals", "off"),
-    ("update_process_title", "on"),
+    ("update_process_title", "off"),
     ("wal_compression", "off"),
     ("wal_consistency_checking", ""),
     ("wal_init_zero", "on"),
@@ -465,7 +503,6 @@ static FREE: &[(&str, &str, Kind)] = &[
     ("cursor_tuple_fraction", "0.1", Kind::Real(1.0)),
     ("deadlock_timeout", "1s", Kind::Int(1, i32::MAX as i64, Unit::Millis)),
     ("default_statistics_target", "100", Kind::Int(1, 10000, Unit::None)),
-    ("default_text_search_config", "pg_catalog.english", Kind::Text),
     ("default_toast_compression", "pglz", Kind::Enum(&["pglz", "lz4"])),
     ("effective_cache_size", "4GB", Kind::Int(1, i32::MAX as i64, Unit::Pages)),
     ("effective_io_concurrency", "1", Kind::Int(0, 1000, Unit::None)),
@@ -503,18 +540,15 @@ static FREE: &[(&str, &str, Kind)] = &[
     ("jit_optimize_above_cost", "500000", Kind::Int(-1, i64::MAX, Unit::None)),
     ("jit_tuple_deforming", "on", Kind::Bool),
     ("join_collapse_limit", "8", Kind::Int(1, i32::MAX as i64, Unit::None)),
-    ("lo_compat_privileges", "off", Kind::Bool),
     ("logical_decoding_work_mem", "64MB", Kind::Int(64, i32::MAX as i64, Unit::Kilobytes)),
     ("maintenance_io_concurrency", "10", Kind::Int(0, 1000, Unit::None)),
     ("max_parallel_maintenance_workers", "2", Kind::Int(0, 1024, Unit::None)),
-    ("max_parallel_workers", "8", Kind::Int(0, 1024, Unit::None)),
     ("max_stack_depth", "2MB", Kind::Int(100, i32::MAX as i64, Unit::Kilobytes)),
     ("min_parallel_index_scan_size", "512kB", Kind::Int(0, 715827882, Unit::Pages)),
     ("min_parallel_table_scan_size", "8MB", Kind::Int(0, 715827882, Unit::Pages)),
     ("parallel_leader_participation", "on", Kind::Bool),
     ("parallel_setup_cost", "1000", COST),
     ("parallel_tuple_cost", "0.1", COST),
-    ("plan_cache_mode", "auto", Kind::Enum(&["auto", "force_generic_plan", "force_custom_plan"])),
     ("random_page_cost", "4", COST),
     ("recursive_worktable_factor", "10", Kind::Real(1_000_000.0)),
     ("seq_page_cost", "1", COST),

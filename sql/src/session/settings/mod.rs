@@ -43,7 +43,7 @@ struct Values {
 }
 
 /// What `pg_settings` tells of a setting beside its value.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Described {
     /// Name.
     pub name: &'static str,
@@ -57,6 +57,8 @@ pub struct Described {
     pub bounds: Option<(i64, i64)>,
     /// Values of an enum.
     pub values: &'static [&'static str],
+    /// Built-in default, in `unit`.
+    pub default: String,
     /// Who can change it.
     pub context: Context,
 }
@@ -184,6 +186,11 @@ impl Settings {
         self.text("session_replication_role") == "replica"
     }
 
+    /// Returns `plan_cache_mode`: `Some(true)` forces generic plans, `Some(false)` custom plans.
+    pub fn forces_generic_plan(&self) -> Option<bool> {
+        [None, Some(true), Some(false)][self.number("plan_cache_mode") as usize]
+    }
+
     /// The client's encoding, which each Bind asks for.
     pub fn encoding(&self) -> Encoding {
         Encoding::numbered(self.number("client_encoding")).unwrap_or_default()
@@ -281,8 +288,11 @@ impl Settings {
             return Err(unknown(name));
         }
         check_custom_name(name)?;
-        self.generation += 1;
         let name = name.to_ascii_lowercase();
+        value.map_or(Ok(()), |value| check_plpgsql_value(&name, value))?;
+        let initial = self.initial.custom.get(&name).cloned();
+        let value = value.or(initial.as_deref());
+        self.generation += 1;
         if !self.named.contains(&name) {
             Arc::make_mut(&mut self.named).insert(name.clone());
         }
@@ -364,7 +374,8 @@ impl Settings {
             };
             let mode = Modes::unpack(self.modes.load(Ordering::Relaxed)).show(definition.name);
             let now = mode.map_or_else(|| number(&self.current.known[index]), str::to_owned);
-            (described, now, number(&self.initial.known[index]))
+            let reset = number(&self.initial.known[index]);
+            (described, now, reset)
         })
     }
 
@@ -494,7 +505,8 @@ static POSITIONS: LazyLock<HashMap<&'static str, usize>> =
     LazyLock::new(|| DEFINITIONS.iter().enumerate().map(|(position, d)| (d.name, position)).collect());
 
 /// Settings that each message or transaction asks for.
-const FREQUENT: [&str; 9] = [
+const FREQUENT: [&str; 10] = [
+    "plan_cache_mode",
     "cairn.retry_conflicts",
     "statement_timeout",
     "idle_session_timeout",
@@ -539,6 +551,17 @@ pub fn flatten(name: &str, values: &[String]) -> String {
 const OF_PLPGSQL: [&str; 5] =
     ["check_asserts", "extra_errors", "extra_warnings", "print_strict_params", "variable_conflict"];
 
+/// Fails with 0A000 if a PL/pgSQL parameter requests behaviour that is not implemented.
+fn check_plpgsql_value(name: &str, value: &str) -> Result<()> {
+    let is_supported = match name {
+        "plpgsql.extra_errors" | "plpgsql.extra_warnings" => value.eq_ignore_ascii_case("none"),
+        "plpgsql.print_strict_params" => parse_bool(value) == Some(false),
+        "plpgsql.variable_conflict" => !value.eq_ignore_ascii_case("use_column"),
+        _ => true,
+    };
+    if is_supported { Ok(()) } else { Err(SqlError::unsupported(format!("{name} = {value}"))) }
+}
+
 /// Fails where the name of a custom setting is not made of identifiers.
 fn check_custom_name(name: &str) -> Result<()> {
     let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
@@ -550,6 +573,8 @@ fn check_custom_name(name: &str) -> Result<()> {
             let is_known = OF_PLPGSQL.iter().any(|known| rest.eq_ignore_ascii_case(known));
             (!is_known).then_some("\"plpgsql\" is a reserved prefix.")
         }
+        // A misspelled parameter must not pass for a user-defined one.
+        Some((prefix, _)) if prefix.eq_ignore_ascii_case("cairn") => Some("\"cairn\" is a reserved prefix."),
         _ if name.split('.').all(is_part) => None,
         _ => Some("Custom parameter names must be two or more simple identifiers separated by dots."),
     };

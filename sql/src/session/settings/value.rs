@@ -123,6 +123,8 @@ pub fn parse_after(definition: &Definition, text: &str, before: &str, initial: b
             let number = |text: &str| text.trim().parse::<f64>().ok();
             let same = text.eq_ignore_ascii_case(only)
                 || parse_bool(text).is_some_and(|v| (if v { "on" } else { "off" }) == only)
+                // Zero selects the default.
+                || name.starts_with("tcp_keepalives_") && text == "0"
                 || number(only).is_some_and(|v| number(text) == Some(v));
             if same {
                 return value(only, 0);
