@@ -19,6 +19,7 @@ use futures_util::future::join_all;
 use crate::gateway::buffer::{Entry, Points, WriteBuffer, Written};
 use crate::gateway::catalog::{AllKeys, PutOff};
 use crate::gateway::circles::unless_in_circle;
+use crate::gateway::counters::Increment;
 use crate::gateway::held_locks::{HeldLocks, Released};
 use crate::gateway::intents::Intents;
 use crate::gateway::participant::{LockingRead, Participant, Parts, Writes};
@@ -270,6 +271,8 @@ pub struct Txn {
     pub(crate) scratch: Vec<u8>,
     /// What has to be seen to before the commit.
     notes: Vec<Note>,
+    /// See [`Txn::increment`].
+    pub(crate) increments: Vec<Increment>,
     /// Scans are remembered whatever the isolation level.
     pub(crate) remembers_looks: bool,
     /// Reads skip keys that are being committed ([`Txn::pass_over`]).
@@ -325,6 +328,7 @@ impl Txn {
             rows_since_yield: 0,
             scratch: Vec::new(),
             notes: Vec::new(),
+            increments: Vec::new(),
             remembers_looks: false,
             passes_over: false,
             foreseen: 0,
@@ -1020,6 +1024,7 @@ impl Txn {
             side.reads.forget_looks(savepoint.0);
             side.earlier_reads.forget_looks(savepoint.0);
         }
+        self.increments.retain(|increment| increment.seq <= savepoint.0);
         self.notes.retain(|note| note.seq <= savepoint.0);
         for note in &mut self.notes {
             note.done = note.done.filter(|seq| *seq <= savepoint.0);

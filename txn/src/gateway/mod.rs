@@ -1,6 +1,7 @@
 //! The gateway's side of a transaction: what its handle keeps, and how it goes about its requests.
 //!
 //! - [`buffer`]: writes until the commit (R13)
+//! - [`counters`]: counters that roll back with savepoints
 //! - [`read_set`]: what was read and must stay true
 //! - [`held_locks`]: locks, and what was seen under them
 //! - [`read`]: reads and scans, own writes included
@@ -22,6 +23,7 @@
 pub mod buffer;
 pub(crate) mod catalog;
 pub(crate) mod circles;
+pub(crate) mod counters;
 pub mod follower;
 mod foresight;
 pub mod held_locks;

@@ -1,0 +1,51 @@
+//! Counters that a transaction's user increments and that roll back with savepoints.
+//!
+//! SQL counts changed rows with them. They are never sent to a leaseholder.
+
+use cairn_kv::mvcc::SeqNum;
+
+use crate::Txn;
+
+/// Below this number of increments, merging them is not worth the time.
+const MIN_COMPACTION_LEN: usize = 64;
+
+/// An addition to a counter, numbered like a write.
+pub(crate) struct Increment {
+    pub(crate) seq: SeqNum,
+    counter: u128,
+    amount: u64,
+}
+
+impl Txn {
+    /// Adds `amount` to the counter that the caller identifies by `counter`.
+    pub fn increment(&mut self, counter: u128, amount: u64) {
+        let len = self.increments.len();
+        if len >= MIN_COMPACTION_LEN && len == self.increments.capacity() {
+            self.compact_increments();
+        }
+        self.increments.push(Increment { seq: self.write_seq, counter, amount });
+    }
+
+    /// Returns the increments that were not rolled back to a savepoint, as (counter, amount). A
+    /// counter may appear several times. The result remains available after the commit.
+    pub fn increments(&self) -> impl ExactSizeIterator<Item = (u128, u64)> {
+        self.increments.iter().map(|increment| (increment.counter, increment.amount))
+    }
+
+    /// Merges increments of a counter that no rollback can separate.
+    fn compact_increments(&mut self) {
+        self.see_points();
+        let points = &self.points.0;
+        let group = |of: &Increment| (points.partition_point(|point| *point < of.seq), of.counter);
+        self.increments.sort_unstable_by_key(group);
+        self.increments.dedup_by(|next, kept| {
+            let is_same = group(next) == group(kept);
+            if is_same {
+                kept.amount += next.amount;
+            }
+            is_same
+        });
+        // Keeps the amortized cost low if little could be merged.
+        self.increments.reserve(self.increments.len());
+    }
+}
