@@ -23,6 +23,7 @@ pub mod plan;
 mod plpgsql;
 pub mod role;
 pub mod session;
+pub mod statistics;
 pub mod storage;
 pub mod types;
 

@@ -429,13 +429,58 @@ const ACTIONS: [ReferentialAction; 5] = [
 ];
 
 #[derive(Clone, PartialEq, Message)]
-struct StoredStats {
+pub(crate) struct StoredStats {
     #[prost(double, tag = "1")]
     rows: f64,
     #[prost(message, repeated, tag = "2")]
     columns: Vec<StoredColumnStats>,
     #[prost(uint64, tag = "3")]
     row_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    collected_at: u64,
+    #[prost(bool, tag = "5")]
+    is_automatic: bool,
+}
+
+impl From<&TableStats> for StoredStats {
+    fn from(stats: &TableStats) -> StoredStats {
+        StoredStats {
+            rows: stats.rows,
+            row_bytes: stats.row_bytes,
+            columns: stats
+                .columns
+                .iter()
+                .map(|c| StoredColumnStats {
+                    distinct: c.distinct,
+                    null_fraction: c.null_fraction,
+                    histogram: c.histogram.clone(),
+                    common: c.common.iter().map(|(value, _)| value.clone()).collect(),
+                    fractions: c.common.iter().map(|(_, fraction)| *fraction).collect(),
+                })
+                .collect(),
+            collected_at: stats.collected_at,
+            is_automatic: stats.is_automatic,
+        }
+    }
+}
+
+impl From<StoredStats> for TableStats {
+    fn from(s: StoredStats) -> TableStats {
+        TableStats {
+            row_bytes: s.row_bytes,
+            rows: s.rows,
+            columns: s
+                .columns
+                .into_iter()
+                .map(|c| {
+                    let common = c.common.into_iter().zip(c.fractions).collect();
+                    ColumnStats::stored(c.distinct, c.null_fraction, common, c.histogram)
+                })
+                .collect(),
+            collected_at: s.collected_at,
+            is_automatic: s.is_automatic,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -574,21 +619,7 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
         columns,
         indexes: table.indexes.iter().map(|index| encode_index(index, table)).collect(),
         next_attnum: table.next_attnum as i32,
-        stats: table.stats.as_ref().map(|stats| StoredStats {
-            rows: stats.rows,
-            row_bytes: stats.row_bytes,
-            columns: stats
-                .columns
-                .iter()
-                .map(|c| StoredColumnStats {
-                    distinct: c.distinct,
-                    null_fraction: c.null_fraction,
-                    histogram: c.histogram.clone(),
-                    common: c.common.iter().map(|(value, _)| value.clone()).collect(),
-                    fractions: c.common.iter().map(|(_, fraction)| *fraction).collect(),
-                })
-                .collect(),
-        }),
+        stats: table.stats.as_deref().map(StoredStats::from),
         dropped: table
             .dropped
             .iter()
@@ -1239,18 +1270,8 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
         columns,
         indexes,
         next_attnum: stored.next_attnum as i16,
-        stats: stored.stats.map(|s| TableStats {
-            row_bytes: s.row_bytes,
-            rows: s.rows,
-            columns: s
-                .columns
-                .into_iter()
-                .map(|c| {
-                    let common = c.common.into_iter().zip(c.fractions).collect();
-                    ColumnStats::stored(c.distinct, c.null_fraction, common, c.histogram)
-                })
-                .collect(),
-        }),
+        stats: stored.stats.map(|stats| TableStats::from(stats).into()),
+        planner_stats: Default::default(),
         seeming_rows: Default::default(),
         dropped,
         sequence: stored.sequence.map(|s| SequenceDesc {

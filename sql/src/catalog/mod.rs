@@ -62,7 +62,7 @@ pub use policy::{PolicyCommand, PolicyDesc};
 pub use routine::RoutineDesc;
 pub use row_expression::RowExpression;
 pub use rule::{RuleDesc, RuleEvent};
-pub use statistics::{ColumnStats, SeemingRows, TableStats};
+pub use statistics::{ColumnStats, PlannerStats, SeemingRows, TableStats};
 pub use trigger::{TriggerDesc, TriggerState};
 pub use user_type::{TypeDesc, TypeForm};
 pub use view::{CheckOption, ViewColumn, ViewDesc, ViewRelation};
@@ -278,10 +278,12 @@ pub struct TableDesc {
     pub indexes: Vec<IndexDesc>,
     /// Number of the next column added.
     pub next_attnum: i16,
-    /// Newest ANALYZE.
-    pub stats: Option<TableStats>,
+    /// Result of the last manual ANALYZE.
+    pub stats: Option<std::sync::Arc<TableStats>>,
     /// How large it seems without.
     pub seeming_rows: SeemingRows,
+    /// See [`TableDesc::statistics`].
+    pub planner_stats: PlannerStats,
     /// Storage parameters, which are only shown: `fillfactor=70`.
     pub options: Vec<String>,
     /// REPLICA IDENTITY, likewise.

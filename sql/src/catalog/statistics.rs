@@ -1,8 +1,11 @@
 //! What ANALYZE found out about a table's values.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
+
+use super::TableDesc;
 use crate::types::{Datum, TextContext, Type, parse_text, text_of};
 
 /// Statistics of ANALYZE.
@@ -14,6 +17,35 @@ pub struct TableStats {
     pub row_bytes: u64,
     /// For each column, by position.
     pub columns: Vec<ColumnStats>,
+    /// When the table was sampled, in microseconds since the Unix epoch; zero if unknown.
+    pub collected_at: u64,
+    /// Whether automatic ANALYZE collected them.
+    pub is_automatic: bool,
+}
+
+/// The newest statistics that the planner found for a descriptor. Not stored, and empty in a copy,
+/// because the copy may get other columns.
+#[derive(Debug, Default)]
+pub struct PlannerStats(Mutex<Option<Arc<TableStats>>>);
+
+impl PlannerStats {
+    /// Replaces the statistics.
+    pub fn set(&self, stats: Option<Arc<TableStats>>) {
+        *self.0.lock() = stats;
+    }
+}
+
+impl Clone for PlannerStats {
+    fn clone(&self) -> PlannerStats {
+        PlannerStats::default()
+    }
+}
+
+impl TableDesc {
+    /// Returns the statistics to plan with, manual or automatic.
+    pub fn statistics(&self) -> Option<Arc<TableStats>> {
+        self.planner_stats.0.lock().as_ref().or(self.stats.as_ref()).cloned()
+    }
 }
 
 /// Rows that a table seems to have by its size, as the newest plan over it found. Not stored; a copy may have other rows.

@@ -11,6 +11,7 @@ use super::writer::{TableWriter, WriteState};
 use crate::batch::{Column, Values};
 use crate::ddl::builder::{CHUNK_BYTES, Filling};
 use crate::expr::EvalContext;
+use crate::statistics::{RowChange, TableKey};
 use crate::storage::entries::{Entries, Entry};
 use crate::storage::entry::{EntryKind, IndexLayout};
 use crate::storage::key::PREFIX_LEN;
@@ -31,6 +32,8 @@ const MAX_LOADED: usize = CHUNK_BYTES - CHUNK_BYTES / 16;
 #[derive(Default)]
 pub struct Bulk {
     entries: Entries,
+    /// Number of rows in `entries`.
+    rows: u64,
     /// Set where the table is the transaction's own.
     filling: Option<Filling>,
 }
@@ -54,6 +57,7 @@ impl Bulk {
         writer.check_views(row, eval)?;
         writer.assert_row_id(row);
         writer.came_in_bulk(state, row, eval)?;
+        self.rows += 1;
         self.entries.add(&writer.layout, 0..writer.layout.indexes.len(), row, eval.xid(), tag)
     }
 
@@ -85,6 +89,7 @@ impl Bulk {
         writer: &TableWriter,
         text: &TextContext,
     ) -> std::result::Result<(), (Option<u64>, SqlError)> {
+        RowChange::Insert.count(txn, TableKey::of(&writer.table), std::mem::take(&mut self.rows));
         let sorted = self.entries.sort();
         let violation = |entry: &Entry| {
             let is_row = |other: &&Entry| other.index() == 0 && other.tag == entry.tag;
@@ -183,6 +188,8 @@ pub struct Changes {
     /// Keys with their new values; `None`: deleted.
     writes: Vec<(Bytes, Option<Bytes>)>,
     bytes: usize,
+    /// Numbers of rows in `writes`.
+    rows: BTreeMap<(TableKey, RowChange), u64>,
 }
 
 impl Changes {
@@ -232,6 +239,7 @@ impl Changes {
         let mut value = Vec::with_capacity(64);
         writer.layout.row_value(new, eval.xid(), &mut value)?;
         self.writes.push((key.into(), Some(value.into())));
+        self.count_rows(writer, RowChange::Update, 1);
         self.count(added);
         Ok(true)
     }
@@ -254,6 +262,7 @@ impl Changes {
             }
         }
         self.writes.push((Bytes::copy_from_slice(old_key), None));
+        self.count_rows(writer, RowChange::Delete, 1);
         self.count(added);
         Ok(true)
     }
@@ -280,7 +289,12 @@ impl Changes {
             self.writes.push((keys.slice(start..end), None));
             start = end;
         }
+        self.count_rows(writer, RowChange::Delete, rows as u64);
         Some(rows)
+    }
+
+    fn count_rows(&mut self, writer: &TableWriter, change: RowChange, rows: u64) {
+        *self.rows.entry((TableKey::of(&writer.table), change)).or_default() += rows;
     }
 
     fn count(&mut self, added: usize) {
@@ -297,6 +311,9 @@ impl Changes {
     pub async fn write(&mut self, txn: &mut Txn) -> Result<()> {
         let mut writes = std::mem::take(&mut self.writes);
         self.bytes = 0;
+        for ((table, change), rows) in std::mem::take(&mut self.rows) {
+            change.count(txn, table, rows);
+        }
         writes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         Ok(txn.change_seen(writes).await?)
     }

@@ -19,6 +19,7 @@ use crate::plan::family::{Family, Member};
 use crate::plan::readable::readable;
 use crate::plan::{Moment, Rules};
 use crate::session::Event;
+use crate::statistics::{RowChange, TableKey};
 use crate::storage::entry::{EntryKind, IndexLayout, TableLayout};
 use crate::storage::key::PREFIX_LEN;
 use crate::types::{Datum, TextContext, TypeKind, is_equal, text_of};
@@ -478,6 +479,7 @@ impl TableWriter {
             relations.keyed(&self.layout, &self.table, &mut state.events, (&key, row), None)?;
         }
         txn.put(key, value.into()).await?;
+        RowChange::Insert.count(txn, TableKey::of(&self.table), 1);
         if !state.reads_own_table {
             txn.step();
         }
@@ -591,6 +593,7 @@ impl TableWriter {
             relations.went(&self.table, &mut state.events, old, Some(new));
         }
         txn.put(new_key, value.into()).await?;
+        RowChange::Update.count(txn, TableKey::of(&self.table), 1);
         self.check_views(new, eval)
     }
 
@@ -629,6 +632,7 @@ impl TableWriter {
             relations.went(&self.table, &mut state.events, old, new);
         }
         txn.delete(Bytes::copy_from_slice(old_key)).await?;
+        RowChange::Delete.count(txn, TableKey::of(&self.table), 1);
         Ok(())
     }
 

@@ -544,11 +544,6 @@ static DEFINITIONS: &[Builtin] = &[
     .stable()
     .sees_null()
     .variadic(),
-    // Nobody writes down when.
-    null!("pg_stat_get_last_vacuum_time"(OID) -> TypeKind::TimestampTz),
-    null!("pg_stat_get_last_autovacuum_time"(OID) -> TypeKind::TimestampTz),
-    null!("pg_stat_get_last_analyze_time"(OID) -> TypeKind::TimestampTz),
-    null!("pg_stat_get_last_autoanalyze_time"(OID) -> TypeKind::TimestampTz),
     // Transactions' numbers do not wrap around.
     Builtin::new("age", &[TypeKind::Xid], Int4, Body::Plain(|_| Ok(Datum::Int4(0)))).stable(),
     Builtin::new("mxid_age", &[TypeKind::Xid], Int4, Body::Plain(|_| Ok(Datum::Int4(0)))).stable(),

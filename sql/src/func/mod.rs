@@ -41,6 +41,7 @@ mod session;
 mod string;
 pub mod support;
 pub mod table;
+mod table_activity;
 mod transition;
 mod trigonometry;
 pub mod trigram;

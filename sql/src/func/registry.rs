@@ -7,7 +7,7 @@ use super::support::{SUPPORT, Support};
 use super::{
     Builtin, array, bits, buckets, catalog, comparison, crypto, datetime, enums, fuzzy, hash, hstore,
     index_property, information_schema, json, large_object, math, network, number, range, rights, search,
-    send, session, string, transition, trigonometry, trigram, unaccent, uuid, waiting, word,
+    send, session, string, table_activity, transition, trigonometry, trigram, unaccent, uuid, waiting, word,
 };
 use crate::catalog::facts::{FUNCTIONS, Names, OPERATORS};
 use crate::types::{Repr, TypeKind};
@@ -23,6 +23,7 @@ static LISTS: &[&[&[Builtin]]] = &[
     catalog::LISTS,
     rights::LISTS,
     index_property::LISTS,
+    table_activity::LISTS,
     waiting::LISTS,
     large_object::LISTS,
     enums::LISTS,

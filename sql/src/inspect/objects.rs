@@ -106,13 +106,15 @@ impl fmt::Display for Named {
 }
 
 /// Tables that SQL does not know, by the ids of their keys.
-const SYSTEM: [(Oid, &str); 6] = [
+const SYSTEM: [(Oid, &str); 8] = [
     (ids::ROLES, "system.roles"),
     (ids::DESCRIPTORS, "system.descriptors"),
     (ids::COUNTERS, "system.counters"),
     (ids::SEQUENCES, "system.sequences"),
     (ids::GARBAGE, "system.garbage"),
     (ids::NODES, "system.nodes"),
+    (ids::TABLE_ACTIVITY, "system.table_activity"),
+    (ids::TABLE_STATISTICS, "system.table_statistics"),
 ];
 
 impl Objects {

@@ -5,12 +5,13 @@
 //! (`session::suited`). What is not known counts as in PostgreSQL.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use super::access::{TableColumns, is_same};
 use super::conditions::compared;
 use super::walk;
 use crate::catalog::statistics::{ColumnStats, Values};
-use crate::catalog::system::{Rows, SystemView};
+use crate::catalog::system::{CatalogSource, Rows, SystemView};
 use crate::catalog::{IndexDesc, Oid, TableDesc, TableStats};
 use crate::expr::program::evaluate_constant;
 use crate::expr::{EvalContext, Scalar};
@@ -47,8 +48,8 @@ pub fn view_rows(view: &SystemView) -> (f64, f64) {
 }
 
 /// The statistics of a table, unless it was empty then: that says nothing of what it will have, and its size tells late.
-pub fn counted(table: &TableDesc) -> Option<&TableStats> {
-    table.stats.as_ref().filter(|stats| stats.rows > 0.0)
+pub fn counted(table: &TableDesc) -> Option<Arc<TableStats>> {
+    table.statistics().filter(|stats| stats.rows > 0.0)
 }
 
 /// Rows of a table.
@@ -69,7 +70,8 @@ pub fn has_outgrown(now: f64, then: f64) -> bool {
 /// Distinct values of a table's column.
 pub fn distinct(table: &TableDesc, column: usize) -> f64 {
     let rows = table_rows(table);
-    let stats = table.stats.as_ref().and_then(|s| s.columns.get(column));
+    let stats = table.statistics();
+    let stats = stats.as_ref().and_then(|s| s.columns.get(column));
     let is_over_it = |i: &IndexDesc| i.columns.len() == 1 && i.positions().any(|own| own == column);
     let unique = table.indexes.iter().any(|i| i.unique && !i.is_incomplete && i.is_plain() && is_over_it(i));
     match stats {
@@ -94,16 +96,20 @@ pub struct Estimator<'a> {
 struct Known<'a> {
     table: &'a TableDesc,
     column: usize,
-    stats: Option<&'a ColumnStats>,
+    stats: Option<Arc<TableStats>>,
 }
 
 impl Known<'_> {
+    fn stats(&self) -> Option<&ColumnStats> {
+        self.stats.as_ref()?.columns.get(self.column)
+    }
+
     fn ty(&self) -> Type {
         self.table.columns[self.column].ty
     }
 
     fn nulls(&self) -> f64 {
-        match self.stats {
+        match self.stats() {
             _ if self.table.columns[self.column].not_null => 0.0,
             Some(stats) => stats.null_fraction,
             None => EQUAL,
@@ -111,7 +117,7 @@ impl Known<'_> {
     }
 
     fn values(&self) -> Option<&Values> {
-        let values = self.stats?.values(self.ty());
+        let values = self.stats()?.values(self.ty());
         (!values.common.is_empty() || values.bounds.len() > 1).then_some(values)
     }
 
@@ -165,7 +171,7 @@ impl<'a> Estimator<'a> {
         let Some(Scalar::Column { index, .. }) = compared(scalar) else { return None };
         let row = self.row?;
         let column = row.position(*index)?;
-        let stats = row.table.stats.as_ref().and_then(|s| s.columns.get(column));
+        let stats = row.table.statistics();
         Some(Known { table: row.table, column, stats })
     }
 
@@ -404,8 +410,9 @@ fn value_width(ty: Type) -> usize {
 }
 
 /// Has a table count as many rows as its size tells of, given that of an index. They are less than it has: files are compressed,
-/// and lack what was written last.
-pub fn measure_table(table: &TableDesc, size: &dyn Fn(Oid) -> u64) {
+/// and lack what was written last. `stats` are its newest statistics.
+pub fn measure_table(table: &TableDesc, stats: Option<Arc<TableStats>>, size: &dyn Fn(Oid) -> u64) {
+    table.planner_stats.set(stats);
     let row = match counted(table) {
         None => table.columns.iter().map(|column| value_width(column.ty)).sum::<usize>() + ENTRY,
         Some(stats) => stats.row_bytes as usize,
@@ -416,13 +423,15 @@ pub fn measure_table(table: &TableDesc, size: &dyn Fn(Oid) -> u64) {
 }
 
 /// The same with all tables of a plan.
-pub fn measure(plan: &Plan, size: &dyn Fn(Oid) -> u64) {
+pub fn measure(plan: &Plan, source: &dyn CatalogSource) {
+    let size = |index| source.size_in_files(index).unwrap_or(0);
+    let of_table = |table: &TableDesc| measure_table(table, source.statistics(table), &size);
     match &plan.op {
-        Op::Scan { table, .. } => measure_table(table, size),
+        Op::Scan { table, .. } => of_table(table),
         Op::Family { family, .. } => {
-            family.members.iter().for_each(|member| measure_table(&member.table, size));
+            family.members.iter().for_each(|member| of_table(&member.table));
         }
         _ => {}
     }
-    walk::inputs(plan).into_iter().for_each(|input| measure(input, size));
+    walk::inputs(plan).into_iter().for_each(|input| measure(input, source));
 }

@@ -52,7 +52,7 @@ pub fn slots(node: &Node) -> usize {
 pub fn optimize(plan: Plan, settings: &PlanSettings, first: usize) -> Node {
     let schema = plan.schema.clone();
     if let Some(source) = settings.values.as_ref().and_then(|values| values.session.catalog()) {
-        estimate::measure(&plan, &|index| source.size_in_files(index).unwrap_or(0));
+        estimate::measure(&plan, &*source);
     }
     let plan = pushdown::push(plan, Vec::new());
     let all = (0..schema.len()).collect();

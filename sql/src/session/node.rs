@@ -32,6 +32,7 @@ use crate::ddl::SchemaChanges;
 use crate::exec::spill;
 use crate::inspect::Inspected;
 use crate::notify::listeners::{Listeners, follow_for_ever};
+use crate::statistics::StatisticsCache;
 use crate::storage::key::{index_end, index_prefix};
 use crate::storage::{OBJECT_LOCK, ids};
 use crate::{Result, SqlError, SqlState};
@@ -100,6 +101,8 @@ pub struct SqlNode {
     row_ids: Counter,
     /// Sequences in use.
     pub sequences: Sequences,
+    /// Activity counters and automatic statistics of tables.
+    pub statistics: StatisticsCache,
     /// Plans.
     pub plans: PlanCache,
     sessions: Mutex<BTreeMap<u32, SessionEntry>>,
@@ -235,6 +238,7 @@ impl SqlNode {
             oids: Counter::new(system_key(ids::COUNTERS, counters::OIDS), FIRST_USER_OID as u64, 64),
             row_ids: Counter::new(system_key(ids::COUNTERS, counters::ROW_IDS), 1, 1 << 20),
             sequences: Sequences::default(),
+            statistics: StatisticsCache::default(),
             plans: PlanCache::default(),
             sessions: Mutex::default(),
             building: Mutex::default(),

@@ -23,10 +23,11 @@ use crate::catalog::privilege::Rights;
 use crate::catalog::system::{
     CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
 };
-use crate::catalog::{Catalog, CatalogReader, Oid, RelationKind, TableDesc, oids};
+use crate::catalog::{Catalog, CatalogReader, Oid, RelationKind, TableDesc, TableStats, oids};
 use crate::expr::EvalContext;
 use crate::plan::needs::Needs;
 use crate::role::{Acting, Roles};
+use crate::statistics::Activity;
 use crate::storage::size;
 use crate::types::context::ObjectNames;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
@@ -49,6 +50,8 @@ struct Inner {
     environment: Arc<str>,
     /// The greatest [`Basis`] of what was asked so far.
     basis: Arc<AtomicU8>,
+    /// Generation of the automatic statistics when this source was created.
+    statistics_generation: u64,
 }
 
 /// What an answer follows from, each with those before it: so long is right what was made of it.
@@ -75,6 +78,7 @@ impl Source {
             acting: view.acting.clone(),
             environment: view.environment.clone(),
             basis: Arc::new(AtomicU8::new(Basis::Catalog as u8)),
+            statistics_generation: view.node.statistics.generation(),
         }))
     }
 
@@ -95,6 +99,7 @@ impl Source {
 
 impl CatalogSource for Source {
     fn kept(&self, view: Oid) -> Option<Batch> {
+        self.0.catalog.views.advance(self.0.statistics_generation);
         self.0.catalog.views.get(view, &self.0.environment)
     }
 
@@ -103,6 +108,9 @@ impl CatalogSource for Source {
     }
 
     fn keep(&self, view: Oid, rows: Batch) {
+        if self.0.statistics_generation != self.0.node.statistics.generation() {
+            return;
+        }
         let is_for_all = self.0.basis.load(Ordering::Relaxed) == Basis::Catalog as u8;
         self.0.catalog.views.put(view, (!is_for_all).then(|| self.0.environment.clone()), rows);
     }
@@ -303,6 +311,18 @@ impl CatalogSource for Source {
         // Run again, it would see what has been prepared since.
         self.0.effects.lock().drawn.settle();
         self.by(Basis::Moment).statements.shown()
+    }
+
+    fn statistics(&self, table: &TableDesc) -> Option<Arc<TableStats>> {
+        self.0.node.statistics.newest(table)
+    }
+
+    fn activity(&self, table: &TableDesc) -> Activity {
+        let inner = self.by(Basis::Moment);
+        match table.is_temporary() {
+            true => inner.effects.lock().temporary_activity.added_to(Activity::default(), table),
+            false => inner.node.statistics.activity(table),
+        }
     }
 
     fn index_size(&self, index: Oid) -> Option<u64> {

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use super::Session;
 use super::plan_cache::{Compiled, Executable, PlanKey};
 use super::portal::Prepared;
+use crate::catalog::TableDesc;
 use crate::optimize::{explain, has_outgrown, measure_table, table_rows};
 use crate::parse;
 use crate::plan::physical::Node;
@@ -63,7 +64,8 @@ const LOOK_NANOS: u64 = 1_000_000_000;
 /// Rows of a plan's tables when it was made. None: they do not matter.
 #[derive(Debug, Default)]
 pub struct Sizes {
-    rows: Vec<f64>,
+    /// For each table: its rows, and when its statistics were collected.
+    rows: Vec<(f64, u64)>,
     /// When its tables were looked at last.
     looked: AtomicU64,
 }
@@ -72,7 +74,10 @@ impl Sizes {
     /// For a plan just made.
     pub fn of(executable: &Executable) -> Sizes {
         let tables = executable.tables.iter().filter(|_| executable.direct.is_none());
-        Sizes { rows: tables.map(|table| table_rows(table)).collect(), looked: AtomicU64::new(0) }
+        Sizes {
+            rows: tables.map(|table| (table_rows(table), collected_at(table))).collect(),
+            looked: AtomicU64::new(0),
+        }
     }
 
     /// The tables have about these sizes now.
@@ -87,7 +92,7 @@ impl Session {
         self.plans_at(version)?.get(key, version).filter(|compiled| self.is_of_size(compiled))
     }
 
-    /// Whether a plan is for tables of about the size that they have by now.
+    /// Whether a plan is for tables of about the size that they have by now, and for their newest statistics.
     pub(super) fn is_of_size(&self, compiled: &Compiled) -> bool {
         let Compiled { sizes, query: Some(executable), .. } = compiled else { return true };
         let Sizes { rows, looked } = sizes;
@@ -101,9 +106,13 @@ impl Session {
         let db = self.node.db();
         // Where it cannot be read, the statement will say so.
         let size = |index| crate::storage::size::in_files(db, index).unwrap_or(0);
-        executable.tables.iter().for_each(|table| measure_table(table, &size));
-        let is_right =
-            !executable.tables.iter().zip(rows).any(|(table, then)| has_outgrown(table_rows(table), *then));
+        executable
+            .tables
+            .iter()
+            .for_each(|table| measure_table(table, self.node.statistics.newest(table), &size));
+        let is_right = !executable.tables.iter().zip(rows).any(|(table, (rows, collected))| {
+            has_outgrown(table_rows(table), *rows) || collected_at(table) != *collected
+        });
         if is_right {
             // Of one that is not, each look says so, until there is a new one in its place.
             sizes.confirm(now);
@@ -157,6 +166,10 @@ impl Session {
             Planned::Utility(_) => None,
         }
     }
+}
+
+fn collected_at(table: &TableDesc) -> u64 {
+    table.statistics().map_or(0, |stats| stats.collected_at)
 }
 
 fn lines(root: &Node) -> Vec<String> {

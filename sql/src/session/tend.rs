@@ -16,6 +16,7 @@ use crate::ddl::{garbage, object_lock};
 use crate::expr::SessionView;
 use crate::plan::Utility;
 use crate::role::denied;
+use crate::statistics::Activity;
 use crate::storage::key;
 use crate::{Result, SqlError, SqlState};
 
@@ -103,6 +104,13 @@ impl Session {
                 }
             }
             tables = done;
+        }
+        let last_vacuum = self.node.db().store().env().clock.wall_micros();
+        for tended in &tables {
+            self.report_activity(
+                &tended.table,
+                &Activity { vacuum_count: 1, last_vacuum, ..Activity::default() },
+            );
         }
         if vacuum.analyze {
             return self.analyze_tables(tables, Tending { what: "analyze", ..tending }, sink).await;

@@ -372,6 +372,7 @@ impl Session {
                 if !txn.changes.is_empty() {
                     self.settle_temporary(&txn.changes);
                 }
+                self.report_row_changes(&txn.txn);
                 self.settings.commit();
                 self.journal.give_up();
             }

@@ -36,6 +36,7 @@ use crate::notify::Message;
 use crate::notify::listeners::Listener;
 use crate::plan::needs::no_right;
 use crate::role::{Acting, Role, denied};
+use crate::statistics::ActivityDeltas;
 use crate::types::Datum;
 use crate::types::TypeKind;
 use crate::types::context::ObjectNames;
@@ -67,6 +68,8 @@ pub struct Effects {
     pub uses_advisory: bool,
     /// What the client is warned of when the statement has run.
     pub warnings: Vec<SqlError>,
+    /// Activity counters of the session's temporary tables.
+    pub temporary_activity: ActivityDeltas,
     /// SET CONSTRAINTS.
     pub timing: Timing,
     /// `pg_notify` calls.

@@ -49,6 +49,10 @@ pub mod ids {
     pub const NODES: u32 = 5;
     /// Notifications, in their order ([`crate::notify`]).
     pub const NOTIFICATIONS: u32 = 6;
+    /// Activity counters, by table OID ([`crate::statistics`]).
+    pub const TABLE_ACTIVITY: u32 = 8;
+    /// Results of automatic ANALYZE, by table OID.
+    pub const TABLE_STATISTICS: u32 = 9;
 }
 
 /// Largest encoded row or index key, bytes: a row must fit into one command (R8).

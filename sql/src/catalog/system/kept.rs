@@ -22,6 +22,7 @@ pub struct KeptViews(Mutex<Kept>);
 #[derive(Debug, Default)]
 struct Kept {
     bytes: usize,
+    statistics_generation: u64,
     views: BTreeMap<(Oid, Option<Arc<str>>), Batch>,
 }
 
@@ -32,6 +33,14 @@ impl Clone for KeptViews {
 }
 
 impl KeptViews {
+    /// Discards the views if automatic statistics have changed, which leaves the catalog version as it is.
+    pub fn advance(&self, statistics_generation: u64) {
+        let mut kept = self.0.lock();
+        if kept.statistics_generation < statistics_generation {
+            *kept = Kept { statistics_generation, ..Kept::default() };
+        }
+    }
+
     /// All columns of a view.
     pub fn get(&self, view: Oid, environment: &Arc<str>) -> Option<Batch> {
         let views = &self.0.lock().views;
@@ -43,7 +52,8 @@ impl KeptViews {
     pub fn put(&self, view: Oid, environment: Option<Arc<str>>, rows: Batch) {
         let (bytes, mut kept) = (rows.memory(), self.0.lock());
         if kept.bytes + bytes > MOST_BYTES {
-            *kept = Kept::default();
+            kept.views.clear();
+            kept.bytes = 0;
         }
         if bytes <= MOST_BYTES && kept.views.insert((view, environment), rows).is_none() {
             kept.bytes += bytes;

@@ -11,7 +11,7 @@ use cairn_txn::LockEntry;
 use super::cache::CatalogView;
 use super::dependency::Part;
 use super::privilege::{Granted, Rights};
-use super::{ColumnDesc, Oid, RelationKind, SequenceDesc, TableDesc, namespace, oids};
+use super::{ColumnDesc, Oid, RelationKind, SequenceDesc, TableDesc, TableStats, namespace, oids};
 use crate::Result;
 use crate::batch::Batch;
 use crate::inspect::{self, Inspected, StoreRows, Wanted};
@@ -19,6 +19,7 @@ use crate::role::{Roles, denied};
 use crate::session::ConnectionInfo;
 use crate::session::figures::{Key, Taken};
 use crate::session::settings::Described;
+use crate::statistics::Activity;
 use crate::types::{Datum, TextContext, TypeKind};
 
 pub use crate::plan::physical::Row;
@@ -641,6 +642,14 @@ pub trait CatalogSource: Send + Sync {
     /// Settings of the session, ordered by name.
     fn settings(&self) -> Vec<SettingEntry> {
         Vec::new()
+    }
+    /// Returns the newer of a table's manual and automatic statistics.
+    fn statistics(&self, table: &TableDesc) -> Option<Arc<TableStats>> {
+        table.stats.clone()
+    }
+    /// Returns a table's activity counters.
+    fn activity(&self, _table: &TableDesc) -> Activity {
+        Activity::default()
     }
     /// Bytes that a relation's index occupies (the primary index holds the rows); approximate.
     fn index_size(&self, index: Oid) -> Option<u64> {

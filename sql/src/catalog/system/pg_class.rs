@@ -23,7 +23,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let parents = tables.iter().flat_map(|table| table.parents.iter().copied()).chain(of_indexes).collect();
     let above = |table: &Arc<TableDesc>| source.relation(table.partition_of()?);
     let row = |relation: &Relation| {
-        let mut row = row(relation, &roles, &parents);
+        let mut row = row(source, relation, &roles, &parents);
         // What refers to a partitioned table refers to its partitions.
         if let Relation::Table(table) = relation
             && std::iter::successors(above(table), above).any(|parent| !parent.referenced_by.is_empty())
@@ -58,10 +58,10 @@ fn pages(tuples: f32, columns: impl Iterator<Item = TypeKind>) -> u64 {
 }
 
 /// `parents`: what has partitions, or others that inherit from it.
-fn row(relation: &Relation, roles: &Roles, parents: &BTreeSet<u32>) -> Row {
+fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: &BTreeSet<u32>) -> Row {
     let (kind, am, tuples, pages) = match relation {
         Relation::Table(t) => {
-            let tuples = t.stats.as_ref().map_or(-1.0, |s| s.rows as f32);
+            let tuples = source.statistics(t).map_or(-1.0, |s| s.rows as f32);
             let kind = match t {
                 _ if t.view.is_some() => b'm',
                 _ if t.is_partitioned() => b'p',
@@ -76,7 +76,7 @@ fn row(relation: &Relation, roles: &Roles, parents: &BTreeSet<u32>) -> Row {
         }
         Relation::Sequence(_) => (b'S', 0, 1.0, 1),
         Relation::Index(t, i) => {
-            let tuples = t.stats.as_ref().map_or(0.0, |s| s.rows as f32);
+            let tuples = source.statistics(t).map_or(0.0, |s| s.rows as f32);
             (
                 if t.is_partitioned() { b'I' } else { b'i' },
                 access_method(t.indexes[*i].method),

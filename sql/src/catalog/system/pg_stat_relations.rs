@@ -1,4 +1,4 @@
-//! Statistics of tables, indexes and sequences: which there are, and the rows that ANALYZE found. Nobody counts their use.
+//! Statistics of tables, indexes and sequences: row changes and maintenance are counted, reads are not.
 
 use super::cell::*;
 use super::{CatalogSource, Row, Rows};
@@ -50,14 +50,14 @@ fn sequences(view: &SystemView, source: &dyn CatalogSource) -> Vec<Row> {
 
 /// What is known of a relation, or of its index.
 fn row(view: &SystemView, source: &dyn CatalogSource, table: &TableDesc, index: Option<(u32, &str)>) -> Row {
+    let activity = source.activity(table);
     let cell = |(column, _): &(&str, TypeKind)| match (*column, index) {
         ("relid", _) => oid(table.id),
         ("schemaname", _) => name(&super::schema_name(source, table.schema)),
         ("relname", _) => name(&table.name),
         ("indexrelid", Some((id, _))) => oid(id),
         ("indexrelname", Some((_, called))) => name(called),
-        ("n_live_tup", _) => table.stats.as_ref().map_or(Datum::Null, |stats| Datum::Int8(stats.rows as i64)),
-        _ => Datum::Null,
+        (counter, _) => activity.column(counter),
     };
     view.columns.iter().map(cell).collect()
 }

@@ -11,7 +11,7 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in super::tables(source) {
-        let Some(stats) = table.stats.as_ref().filter(|_| !source.is_held(&table)) else { continue };
+        let Some(stats) = source.statistics(&table).filter(|_| !source.is_held(&table)) else { continue };
         let schema = super::schema_name(source, table.schema);
         // They have values in them.
         let may_see = |column: &ColumnDesc| !column.hidden && source.may_read(&table, column.attnum);

@@ -34,6 +34,7 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Unit {
     None,
+    Seconds,
     Millis,
     /// Milliseconds that may have fractions, which are counted; a bare number is of milliseconds.
     Micros,
@@ -47,6 +48,7 @@ impl Unit {
         match self {
             Unit::None => None,
             Unit::Millis | Unit::Micros => Some("ms"),
+            Unit::Seconds => Some("s"),
             Unit::Kilobytes => Some("kB"),
             Unit::Pages => Some("8kB"),
         }
@@ -165,6 +167,25 @@ pub static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
 /// Settings that act, or of which there is something to say.
 static OWN: &[Definition] = &[
     reported("application_name", "", Kind::Text, "Name of the application, shown in statistics."),
+    setting("autovacuum", "on", Kind::Bool, "Whether tables are analyzed automatically."),
+    setting(
+        "autovacuum_analyze_scale_factor",
+        "0.1",
+        Kind::Real(100.0),
+        "Fraction of a table's rows that is added to autovacuum_analyze_threshold.",
+    ),
+    setting(
+        "autovacuum_analyze_threshold",
+        "50",
+        Kind::Int(0, i32::MAX as i64, Unit::None),
+        "Number of changed rows above which a table is analyzed.",
+    ),
+    setting(
+        "autovacuum_naptime",
+        "5s",
+        Kind::Int(1, 2147483, Unit::Seconds),
+        "Interval at which nodes exchange table statistics and check for tables to analyze.",
+    ),
     setting(
         "backslash_quote",
         "safe_encoding",
@@ -203,6 +224,12 @@ static OWN: &[Definition] = &[
         "ISO, MDY",
         Kind::DateStyle,
         "Display format of dates and order of ambiguous ones.",
+    ),
+    setting(
+        "default_statistics_target",
+        "100",
+        Kind::Int(1, 10000, Unit::None),
+        "Most common values and histogram buckets that ANALYZE keeps per column.",
     ),
     setting("default_table_access_method", "heap", Kind::Only("heap"), "How tables are stored."),
     setting("default_tablespace", "", Kind::Only(""), "Tablespace of new tables: there are none."),
@@ -342,7 +369,8 @@ static OWN: &[Definition] = &[
 ];
 
 /// Parameters that have one value for the whole cluster.
-static CLUSTER_ONLY: &[&str] = &[];
+static CLUSTER_ONLY: &[&str] =
+    &["autovacuum", "autovacuum_analyze_scale_factor", "autovacuum_analyze_threshold", "autovacuum_naptime"];
 
 /// Parameters that only superusers can change, as in PostgreSQL 15.
 static SUPERUSER_ONLY: &[&str] = &[
@@ -466,7 +494,6 @@ static ONLY: &[(&str, &str)] = &[
 /// Settings of a whole server that clients read.
 static FIXED: &[(&str, &str)] = &[
     ("archive_mode", "off"),
-    ("autovacuum", "on"),
     ("autovacuum_max_workers", "1"),
     ("data_checksums", "on"),
     ("db_user_namespace", "off"),
@@ -502,7 +529,6 @@ static FREE: &[(&str, &str, Kind)] = &[
     ("cpu_tuple_cost", "0.01", COST),
     ("cursor_tuple_fraction", "0.1", Kind::Real(1.0)),
     ("deadlock_timeout", "1s", Kind::Int(1, i32::MAX as i64, Unit::Millis)),
-    ("default_statistics_target", "100", Kind::Int(1, 10000, Unit::None)),
     ("default_toast_compression", "pglz", Kind::Enum(&["pglz", "lz4"])),
     ("effective_cache_size", "4GB", Kind::Int(1, i32::MAX as i64, Unit::Pages)),
     ("effective_io_concurrency", "1", Kind::Int(0, 1000, Unit::None)),

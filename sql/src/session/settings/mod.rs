@@ -32,7 +32,8 @@ use crate::{Result, SqlError, SqlState};
 pub use cluster::bootstrap;
 pub use definition::Context;
 use definition::{DEFINITIONS, Kind, LEVELS};
-use value::{Value, parse, parse_after, parse_bool, split_names, time_zone};
+pub(crate) use value::parse_bool;
+use value::{Value, parse, parse_after, split_names, time_zone};
 
 #[derive(Clone, Debug, PartialEq)]
 struct Values {

@@ -44,7 +44,7 @@ pub fn parse_after(definition: &Definition, text: &str, before: &str, initial: b
             let Some(number) = parse_number(text, unit) else {
                 let hint = match unit {
                     Unit::None => None,
-                    Unit::Millis | Unit::Micros => Some(
+                    Unit::Seconds | Unit::Millis | Unit::Micros => Some(
                         "Valid units for this parameter are \"us\", \"ms\", \"s\", \"min\", \"h\", and \"d\".",
                     ),
                     Unit::Kilobytes | Unit::Pages => {
@@ -64,6 +64,7 @@ pub fn parse_after(definition: &Definition, text: &str, before: &str, initial: b
                 let unit = match unit {
                     Unit::None => "",
                     Unit::Millis | Unit::Micros => " ms",
+                    Unit::Seconds => " s",
                     Unit::Kilobytes => " kB",
                     Unit::Pages => " 8kB",
                 };
@@ -180,6 +181,7 @@ fn parse_number(text: &str, unit: Unit) -> Option<i64> {
     let base = match unit {
         Unit::None | Unit::Micros => 1.0,
         Unit::Millis => 1e3,
+        Unit::Seconds => 1e6,
         Unit::Kilobytes => 1024.0,
         Unit::Pages => 8192.0,
     };
@@ -187,7 +189,7 @@ fn parse_number(text: &str, unit: Unit) -> Option<i64> {
         ("", Unit::Micros) => number * 1e3,
         ("", _) => number,
         (_, Unit::None) => return None,
-        (suffix, Unit::Millis | Unit::Micros) => number * time(suffix)? / base,
+        (suffix, Unit::Seconds | Unit::Millis | Unit::Micros) => number * time(suffix)? / base,
         (suffix, Unit::Kilobytes | Unit::Pages) => number * size(suffix)? / base,
     };
     value.is_finite().then(|| value.round() as i64)
@@ -197,6 +199,7 @@ fn parse_number(text: &str, unit: Unit) -> Option<i64> {
 fn show_number(number: i64, unit: Unit) -> String {
     let units: &[(&str, i64)] = match unit {
         Unit::None => &[],
+        Unit::Seconds => &[("d", 86_400), ("h", 3600), ("min", 60), ("s", 1)],
         Unit::Millis => &[("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1000), ("ms", 1)],
         Unit::Micros => &[("s", 1_000_000), ("ms", 1000), ("us", 1)],
         Unit::Kilobytes => &[("TB", 1 << 30), ("GB", 1 << 20), ("MB", 1 << 10), ("kB", 1)],

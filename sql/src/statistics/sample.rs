@@ -1,0 +1,223 @@
+//! Reservoir sampling of a table's rows, and the column statistics computed from the sample.
+
+use bytes::Bytes;
+use cairn_kv::seam::Rng;
+use cairn_txn::{Scan, Txn, TxnError};
+
+use crate::Result;
+use crate::catalog::statistics::Values;
+use crate::catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats};
+use crate::storage::entry::TableLayout;
+use crate::storage::key::{self, PREFIX_LEN};
+use crate::storage::row::RowLayout;
+use crate::types::jsonb::Jsonb;
+use crate::types::{Datum, Type, compare, is_equal};
+
+/// Sampled rows per unit of the statistics target, as in PostgreSQL.
+const ROWS_PER_TARGET: usize = 300;
+/// The sample is thinned out when it needs more memory than this.
+const MAX_SAMPLE_BYTES: usize = 64 << 20;
+/// Limit on the common values and histograms of a table, which are stored in one row.
+const MAX_STATS_BYTES: usize = 1 << 20;
+/// Strings and documents are shortened to this many bytes.
+const WIDE: usize = 100;
+
+/// A uniform random sample of rows, without hidden columns.
+pub struct Sample {
+    rows: Vec<Vec<Datum>>,
+    max_rows: usize,
+    /// Bytes of memory that `rows` uses.
+    memory: usize,
+    /// Limit on the common values and on the histogram buckets of a column.
+    target: usize,
+    seen: u64,
+    /// Stored size of all rows seen.
+    bytes: u64,
+}
+
+impl Sample {
+    /// Creates an empty sample for a `default_statistics_target` of at least 1.
+    pub fn new(target: usize) -> Sample {
+        Sample { rows: Vec::new(), max_rows: target * ROWS_PER_TARGET, memory: 0, target, seen: 0, bytes: 0 }
+    }
+
+    /// Returns the number of rows scanned.
+    pub fn rows_seen(&self) -> u64 {
+        self.seen
+    }
+
+    /// Scans `part`, which is `table` or one of its partitions. Only sampled rows are decoded.
+    pub async fn scan(
+        &mut self,
+        reader: &mut Txn,
+        rng: &dyn Rng,
+        table: &TableDesc,
+        part: &TableDesc,
+    ) -> Result<()> {
+        let layout = TableLayout::new(part);
+        // A partition may have its columns in another order.
+        let shown = table.columns.iter().filter(|column| !column.hidden);
+        let place = |column: &ColumnDesc| part.columns.iter().position(|own| own.name == column.name);
+        let places: Vec<usize> = shown.filter_map(place).collect();
+        let start = Bytes::copy_from_slice(&layout.primary().prefix);
+        let end = Bytes::copy_from_slice(&key::index_end(layout.primary().id));
+        let mut rest = Some(Scan { start, end, reverse: false });
+        while let Some(scan) = rest {
+            if reader.cancel_token().is_canceled() {
+                return Err(TxnError::Canceled.into());
+            }
+            let mut failure = None;
+            let mut visit = |key: &[u8], value: &[u8]| {
+                failure = self.offer(rng, &layout.row, &places, (key, value)).err();
+                failure.is_none()
+            };
+            let next = reader.scan(&scan, &mut visit).await?;
+            failure.map_or(Ok(()), Err)?;
+            rest = next.map(|start| Scan { start, ..scan });
+        }
+        Ok(())
+    }
+
+    /// Counts a row, and keeps it with the same probability as every earlier row.
+    fn offer(
+        &mut self,
+        rng: &dyn Rng,
+        layout: &RowLayout,
+        places: &[usize],
+        (key, value): (&[u8], &[u8]),
+    ) -> Result<()> {
+        self.seen += 1;
+        self.bytes += (key.len() + value.len()) as u64;
+        let is_full = self.rows.len() == self.max_rows;
+        let slot = if is_full { (rng.next_u64() % self.seen) as usize } else { self.rows.len() };
+        if slot >= self.max_rows {
+            return Ok(());
+        }
+        let mut row = Vec::new();
+        layout.decode(&key[PREFIX_LEN..], value, &mut row)?;
+        let row: Vec<Datum> =
+            places.iter().map(|at| narrowed(std::mem::replace(&mut row[*at], Datum::Null))).collect();
+        self.memory += row_memory(&row);
+        match self.rows.get_mut(slot) {
+            Some(kept) => self.memory -= row_memory(&std::mem::replace(kept, row)),
+            None => self.rows.push(row),
+        }
+        while self.memory > MAX_SAMPLE_BYTES && self.rows.len() > 1 {
+            let evicted = self.rows.swap_remove(rng.next_u64() as usize % self.rows.len());
+            self.memory -= row_memory(&evicted);
+            self.max_rows = self.rows.len();
+        }
+        Ok(())
+    }
+
+    /// Computes the statistics of `table`. `collected_at` is in microseconds since the Unix epoch.
+    pub fn into_stats(mut self, table: &TableDesc, collected_at: u64) -> TableStats {
+        let rows = self.seen as f64;
+        let mut columns = Vec::with_capacity(table.columns.len());
+        for column in table.columns.iter().rev() {
+            let mut stats = if column.hidden {
+                ColumnStats::new(-1.0, 0.0, Values::default(), column.ty)
+            } else {
+                statistics(self.rows.iter_mut().filter_map(Vec::pop).collect(), rows, column.ty, self.target)
+            };
+            shrink(&mut stats, MAX_STATS_BYTES / table.columns.len());
+            columns.push(stats);
+        }
+        columns.reverse();
+        TableStats {
+            rows,
+            row_bytes: self.bytes / self.seen.max(1),
+            columns,
+            collected_at,
+            is_automatic: false,
+        }
+    }
+}
+
+fn row_memory(row: &[Datum]) -> usize {
+    size_of::<Vec<Datum>>() + size_of_val(row) + row.iter().map(Datum::heap_size).sum::<usize>()
+}
+
+/// Halves the common values and the histogram until they fit into `max_bytes`.
+fn shrink(stats: &mut ColumnStats, max_bytes: usize) {
+    let bytes = |stats: &ColumnStats| -> usize {
+        let values = stats.common.iter().map(|(value, _)| value).chain(&stats.histogram);
+        values.map(|value| value.len() + size_of::<f64>()).sum()
+    };
+    while bytes(stats) > max_bytes {
+        stats.common.truncate(stats.common.len() / 2);
+        let bounds = std::mem::take(&mut stats.histogram);
+        if bounds.len() > 2 {
+            stats.histogram = bounds.into_iter().step_by(2).collect();
+        }
+    }
+}
+
+/// A value, or what stands for a wide one: nothing that could be common.
+fn narrowed(value: Datum) -> Datum {
+    match value {
+        Datum::Text(text) if text.len() > WIDE => {
+            let end = (0..=WIDE).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+            Datum::text(&text[..end])
+        }
+        Datum::Bytea(bytes) if bytes.len() > WIDE => Datum::Bytea(bytes[..WIDE].into()),
+        Datum::Jsonb(document) if document.as_bytes().len() > WIDE => {
+            let digest = ring::digest::digest(&ring::digest::SHA256, document.as_bytes());
+            let digits: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+            Datum::Jsonb(Jsonb::parse(&format!("\"{digits}\"")).expect("a string is a document"))
+        }
+        other => other,
+    }
+}
+
+/// Statistics of a column from sampled values, in a table of `rows`.
+fn statistics(mut values: Vec<Datum>, rows: f64, ty: Type, target: usize) -> ColumnStats {
+    let seen = values.len();
+    values.retain(|v| !v.is_null());
+    let nulls = (seen - values.len()) as f64 / seen.max(1) as f64;
+    if !ty.kind.is_ordered() || values.is_empty() {
+        return ColumnStats::new(0.0, nulls, Values::default(), ty);
+    }
+    values.sort_by(|a, b| compare(a, b, ty.kind));
+    // Where each distinct value begins, and how often it is there.
+    let mut runs: Vec<(usize, usize)> = Vec::new();
+    for (place, value) in values.iter().enumerate() {
+        match runs.last_mut() {
+            Some((first, count)) if is_equal(&values[*first], value, ty.kind) => *count += 1,
+            _ => runs.push((place, 1)),
+        }
+    }
+    let (sampled, distinct) = (values.len() as f64, runs.len() as f64);
+    let once = runs.iter().filter(|(_, count)| *count == 1).count() as f64;
+    // The estimator of Haas and Stokes that PostgreSQL uses, too ("Duj1").
+    let rows = (rows * (1.0 - nulls)).max(sampled);
+    let estimate = (sampled * distinct / (sampled - once + once * sampled / rows)).clamp(distinct, rows);
+    let all_seen = once == 0.0 || sampled == rows;
+    // What grows with the table is told as a fraction of it.
+    let told = match if all_seen { distinct } else { estimate } {
+        n if n > rows * 0.1 => -(n / rows) * (1.0 - nulls),
+        n => n,
+    };
+    let mut common: Vec<(usize, usize)> = runs.iter().copied().filter(|(_, count)| *count > 1).collect();
+    common.sort_by_key(|(place, count)| (std::cmp::Reverse(*count), *place));
+    common.truncate(target);
+    if runs.len() > target || common.len() < runs.len() {
+        // Only those that are more common than the average.
+        common.retain(|(_, count)| *count as f64 > 1.25 * sampled / distinct);
+    }
+    let mut others = vec![true; values.len()];
+    for (first, count) in &common {
+        others[*first..first + count].fill(false);
+    }
+    let rest: Vec<&Datum> = values.iter().zip(others).filter(|(_, other)| *other).map(|(v, _)| v).collect();
+    let bounds = match rest.len() {
+        0..2 => Vec::new(),
+        n => {
+            let parts = target.min(n - 1);
+            (0..=parts).map(|i| rest[i * (n - 1) / parts].clone()).collect()
+        }
+    };
+    let fraction = |count: usize| count as f64 / seen as f64;
+    let common = common.iter().map(|(place, count)| (values[*place].clone(), fraction(*count))).collect();
+    ColumnStats::new(told, nulls, Values { common, bounds }, ty)
+}
