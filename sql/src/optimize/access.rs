@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::conditions::{Finder, Found, is_distinct, usable};
-use super::estimate::{Estimator, table_rows, width};
+use super::estimate::{DEFAULT_ROWS, Estimator, counted, table_rows, width};
 use super::implication::implies_with;
 use super::simplify;
 use crate::catalog::{IndexColumn, IndexDesc, TableDesc};
@@ -98,6 +98,34 @@ pub struct Match {
     pub used: Vec<usize>,
     /// Fraction of the table's rows visited.
     pub fraction: f64,
+}
+
+impl Match {
+    /// Returns whether this match constrains a longer prefix of its index than `other` does, and
+    /// should therefore visit fewer rows. A match without equalities is left to the cost model,
+    /// because it may be useful for its order.
+    fn is_longer_than(&self, other: &Match) -> bool {
+        if other.access.unique || other.access.prefix.is_empty() {
+            return false;
+        }
+        let length = |m: &Match| (m.access.prefix.len(), !m.access.conditions.is_empty());
+        let is_narrower = self.fraction < other.fraction || self.fraction == 0.0;
+        self.access.unique || length(self) > length(other) && is_narrower
+    }
+}
+
+/// Removes the matches that a longer match beats, unless statistics can rank them.
+///
+/// Without statistics, or for a value that they lack, a few equalities already give an estimate
+/// below one row. All such indexes then seem equally selective, although the one with the shorter
+/// prefix may cover much of the table.
+pub fn prefer_longest(table: &TableDesc, matches: Vec<Match>) -> Vec<Match> {
+    let (has_stats, rows) = (counted(table).is_some(), table_rows(table));
+    let is_beaten = |m: &Match| {
+        (!has_stats || rows * m.fraction < 1.0) && matches.iter().any(|other| other.is_longer_than(m))
+    };
+    let beaten: Vec<bool> = matches.iter().map(is_beaten).collect();
+    matches.into_iter().zip(beaten).filter(|(_, is_beaten)| !is_beaten).map(|(m, _)| m).collect()
 }
 
 /// Matches predicates with an index. `bound` tells what is a constant to the scan. `None`: the index may lack rows that
@@ -219,8 +247,14 @@ pub fn scan(
     let row = TableColumns { table, columns, offset: 0 };
     let total = Estimator { row: Some(&row), values: settings.values.as_deref() }.all(&predicates);
     let mut best: Option<(f64, Ordered)> = None;
-    for (index, desc) in table.indexes.iter().enumerate() {
-        let Some(m) = match_index(&row, index, &predicates, &bound, settings) else { continue };
+    // Automatic ANALYZE can catch a table, such as a queue, while it is nearly empty. Switching to
+    // full scans would save little, and would add conflicts between SERIALIZABLE transactions.
+    let is_automatic = counted(table).is_some_and(|stats| stats.is_automatic);
+    let full_scan_factor = if is_automatic { (DEFAULT_ROWS / rows).max(1.0) } else { 1.0 };
+    let matches =
+        (0..table.indexes.len()).filter_map(|index| match_index(&row, index, &predicates, &bound, settings));
+    for m in prefer_longest(table, matches.collect()) {
+        let (index, desc) = (m.access.index, &table.indexes[m.access.index]);
         let keyed = m.access.is_keyed();
         // An inverted index yields rows as they are stored.
         let ordering = if desc.is_inverted() { &table.indexes[0] } else { desc };
@@ -271,6 +305,7 @@ pub fn scan(
         } else {
             cost + out * (out + 2.0).log2() * 0.005 + 0.01
         };
+        let paid = if keyed { paid } else { paid * full_scan_factor };
         if best.as_ref().is_some_and(|(known, _)| *known <= paid) {
             continue;
         }

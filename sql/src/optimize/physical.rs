@@ -518,15 +518,15 @@ impl Builder<'_> {
         predicates.extend(own.iter().cloned().map(|p| p.shifted(width)));
         let bound = |s: &Scalar| super::pushdown::within(s, 0, width) && !s.is_volatile();
         let row = access::TableColumns { table, columns, offset: width };
-        let matches = (0..table.indexes.len())
-            .filter_map(|i| Some((i, match_index(&row, i, &predicates, &bound, self.settings)?)));
-        let (index, m) = matches
-            .filter(|(_, m)| {
-                // Some key part must come from the left row.
-                let prefix = m.access.prefix.iter().any(|value| !value.is_row_independent());
-                prefix || m.access.conditions.iter().any(lists_of_row)
-            })
-            .min_by(|(_, a), (_, b)| a.fraction.total_cmp(&b.fraction))?;
+        let matches =
+            (0..table.indexes.len()).filter_map(|i| match_index(&row, i, &predicates, &bound, self.settings));
+        let matches = matches.filter(|m| {
+            // Some key part must come from the left row.
+            let prefix = m.access.prefix.iter().any(|value| !value.is_row_independent());
+            prefix || m.access.conditions.iter().any(lists_of_row)
+        });
+        let matches = access::prefer_longest(table, matches.collect());
+        let m = matches.into_iter().min_by(|a, b| a.fraction.total_cmp(&b.fraction))?;
         // The join's conditions must not be asked of rows that the table's own leave out.
         let in_order = (on.len()..predicates.len()).chain(0..on.len());
         let residual: Vec<Scalar> =
@@ -538,10 +538,13 @@ impl Builder<'_> {
             JoinKind::Left => (left.rows * per_row * kept).max(left.rows),
             _ => (left.rows * per_row * kept).max(1.0),
         };
-        let read = if index == 0 { 0.02 } else { 0.04 };
+        let read = if m.access.index == 0 { 0.02 } else { 0.04 };
         // To find a place takes as long as to read some sixty rows, that of a whole key a sixth of it. But a table that was never
         // analyzed may be larger than it is taken for, and reading all of it is the greater risk.
-        let find = match (super::estimate::counted(table), m.access.unique) {
+        // The same holds for a table that was small when it was analyzed automatically.
+        let stats = super::estimate::counted(table)
+            .filter(|stats| !stats.is_automatic || stats.rows >= super::estimate::DEFAULT_ROWS);
+        let find = match (stats, m.access.unique) {
             (None, _) => 0.05,
             (Some(_), true) => 0.25,
             (Some(_), false) => 1.5,
