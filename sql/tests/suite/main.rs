@@ -1,6 +1,8 @@
 //! The tests of `cairn-sql` in one program: each takes as long to link as all of them.
 
 mod aggregates;
+mod auto_analyze;
+mod cluster_settings;
 mod commit_timestamps;
 mod crews;
 mod dependencies;
