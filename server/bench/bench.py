@@ -2,7 +2,7 @@
 """Cairn beside PostgreSQL 15 on the same disk, over TCP, in the same run: what `make bench` runs.
 
 Every figure is a ratio: the machine is noisy, so runs of the two alternate and the median of each is
-compared. Cairn runs its default isolation, SERIALIZABLE; PostgreSQL its own, READ COMMITTED.
+compared. Both run READ COMMITTED, their default, unless a row names another isolation level.
 PostgreSQL has fsync on, shared_buffers of a quarter of the memory (Cairn's cache is as large) and
 max_wal_size 4 GB. A failed transaction, or balances that do not agree, fail the benchmark.
 
@@ -10,12 +10,16 @@ Writes DIR/results.json and DIR/results.md; with --nodes 3 the cluster beside Po
 replicated.json and replicated.md instead; with --limits Cairn alone, and limits.json and limits.md. With --smoke
 it is a short test that all of this runs.
 
-Each scale has 18 rows of pgbench, 5 of them with a bound, and there are 6 other rows that go by the clock; such a row takes
+Each scale has 18 rows of pgbench, 5 of them with a bound, and there are 7 other rows that go by the clock; such a row takes
 twice --runs times --seconds. Everything that has a bound:
 
     make bench BENCH='--bounded --seconds 3 --scales 20'
     make bench BENCH='--nodes 3 --seconds 3 --scale 20'
     make bench BENCH='--limits --seconds 3'
+
+TPC-C alone takes about three minutes, and writes tpcc.json and tpcc.md:
+
+    make bench BENCH=--tpcc
 """
 
 import argparse
@@ -32,6 +36,7 @@ import limits
 import oltp
 import replicated
 import scans
+import tpcc
 from peers import Cairn, Postgres, check_balances, progress, verdict
 
 SCRIPTS = {"select-only": "-S", "simple-update": "-N", "tpcb-like": "-b tpcb-like"}
@@ -42,6 +47,7 @@ BOUNDS = {
     r"tpcb-like, .*, 8 clients": 1.0,
     r"simple-update, .*, 1 client": 0.9,
     r"sysbench .*, read committed": 0.9,
+    r"TPC-C": 1.2,
     r"INSERT into a child table": 0.8,
     r"schema of \d+ tables made": 1 / 1.5,
     r"PL/pgSQL loop": 1.0,
@@ -72,6 +78,7 @@ def main():
     parser.add_argument("--tables", type=int, default=300, help="of a schema that is made, emptied and dropped")
     parser.add_argument("--steps", type=int, default=1_000_000, help="of a loop in PL/pgSQL")
     parser.add_argument("--bounded", action="store_true", help="only what there is a bound for: see BOUNDS")
+    parser.add_argument("--tpcc", action="store_true", help="only TPC-C, on one node")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
     parser.add_argument("--scale", type=int, default=50, help="with three nodes")
     parser.add_argument("--limits", action="store_true", help=limits.__doc__.splitlines()[0])
@@ -99,6 +106,9 @@ def main():
         try:
             for peer in peers:
                 peer.start()
+            if args.tpcc:
+                results = replicated.heading(args) | {"tpcc": [tpcc.measure(args, peers, compared)]}
+                return publish(args, "tpcc", results, "\n".join([*comparison(args, results, results["tpcc"]), ""]))
             results = measure(args, peers, pathlib.Path(root))
         finally:
             for peer in peers:
@@ -133,6 +143,7 @@ def measure(args, peers, root):
         "idle_mib": cairn.resident_mib(),
         "pgbench": [],
     }
+    results["tpcc"] = [tpcc.measure(args, peers, compared)]
     results["sysbench"] = oltp.measure(peers, args.oltp_rows, args.seconds, args.runs, compared)
     results["bulk"] = bulk.measure(peers, root, args.copy_rows, args.runs, compared)
     sizes = (args.child_rows, args.tables, args.steps)
@@ -212,21 +223,27 @@ def count(args, peers):
     return compared(f"count(*) of {rows:,} rows, warm, seconds", times, less_is_better=True)
 
 
-def report(args, results):
+def comparison(args, results, rows):
+    """Returns the lines of a report's heading and of its table of rows."""
     only = ", only what there is a bound for" if args.bounded else ""
     lines = [
         f"# Cairn beside PostgreSQL 15, {results['date']}",
         "",
         f"`make bench` at {results['commit']}: {results['cores']} cores, {args.seconds} s a run, median of {args.runs}, interleaved{only}.",
-        "Ratios above 1: Cairn is faster. pgbench and sysbench: transactions per second; everything else: seconds.",
+        "Ratios above 1: Cairn is faster. pgbench, sysbench and TPC-C: transactions per second; everything else: seconds.",
         "",
         "| what | PostgreSQL | Cairn | ratio | wanted |",
         "|---|---:|---:|---:|---:|",
     ]
-    kinds = ["pgbench", "sysbench", "applications", "bulk", "scans"]
-    for row in [*(row for kind in kinds for row in results[kind]), results["count"]]:
+    for row in rows:
         digits = 2 if row["postgres"] < 100 else 0
         lines.append(f"| {row['name']} | {row['postgres']:,.{digits}f} | {row['cairn']:,.{digits}f} | {verdict(row)} |")
+    return lines
+
+
+def report(args, results):
+    kinds = ["pgbench", "sysbench", "tpcc", "applications", "bulk", "scans"]
+    lines = comparison(args, results, [*(row for kind in kinds for row in results[kind]), results["count"]])
     lines += [
         "",
         f"Cairn beside itself, median of {args.runs * args.seconds} runs of 1 s, interleaved:",

@@ -74,6 +74,8 @@ def started(args, root, nodes):
 
 
 def make_others(peer):
+    # The bounds on conflicts are for SERIALIZABLE, and PostgreSQL gets the same level.
+    peer.psql("ALTER DATABASE postgres SET default_transaction_isolation = 'serializable'")
     peer.psql("CREATE TABLE others (id int PRIMARY KEY, n int)", f"INSERT INTO others SELECT generate_series(1, {OTHERS_ROWS}), 0")
 
 
