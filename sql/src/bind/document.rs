@@ -67,14 +67,8 @@ impl Binder<'_> {
 
     /// A whole row as a value; nothing: there is no relation of this name.
     pub(super) fn whole_row(&mut self, parts: &[Ident], position: usize) -> Result<Option<Scalar>> {
-        let mut found = None;
-        for depth in (0..self.levels.len()).rev().filter(|depth| self.levels[*depth].visible) {
-            if let Some(relation) = self.relation_at(depth, parts)? {
-                found = Some((relation.columns.clone(), relation.row, relation.position));
-                break;
-            }
-        }
-        let Some((columns, row, of)) = found else { return Ok(None) };
+        let Some((_, relation)) = self.visible_relation(parts)? else { return Ok(None) };
+        let (columns, row, of) = (relation.columns.clone(), relation.row, relation.position);
         let shown = columns.iter().filter(|column| column.is_in_row());
         // A type's own names count, whatever an alias calls them.
         let fields = row.and_then(|row| self.settings.text.fields(row));

@@ -25,6 +25,13 @@ use crate::types::{Type, TypeKind};
 impl Binder<'_> {
     /// A FROM list: its items joined without condition.
     pub(super) fn from(&mut self, items: &[TableRef]) -> Result<(Plan, Scope)> {
+        let outer = std::mem::replace(&mut self.from_start, self.levels.len());
+        let bound = self.cross_join(items);
+        self.from_start = outer;
+        bound
+    }
+
+    fn cross_join(&mut self, items: &[TableRef]) -> Result<(Plan, Scope)> {
         let mut items = items.iter();
         let Some(first) = items.next() else { return Ok((Plan::single_row(), Scope::default())) };
         let (mut plan, mut scope) = self.table_ref(first)?;
@@ -51,6 +58,7 @@ impl Binder<'_> {
     ) -> Result<(Plan, Scope)> {
         let mut level = Level::new(left_scope, Clause::Other("FROM"));
         level.visible = false;
+        level.from_start = Some(self.from_start);
         self.levels.push(level);
         let bound = right(self);
         let level = self.levels.pop().expect("it was pushed");
@@ -152,8 +160,8 @@ impl Binder<'_> {
 
     /// Runs `bind` with or without sight of the left neighbours in FROM.
     fn seeing<T>(&mut self, lateral: bool, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        // The neighbours are the innermost levels of clause FROM.
-        let depth = self.levels.iter().rposition(|l| l.clause != Clause::Other("FROM")).map_or(0, |i| i + 1);
+        // LATERAL applies to its own FROM clause only. Enclosing clauses keep their visibility.
+        let depth = self.from_start;
         let saved: Vec<bool> = self.levels[depth..].iter().map(|l| l.visible).collect();
         for level in &mut self.levels[depth..] {
             level.visible = lateral;

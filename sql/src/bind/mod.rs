@@ -106,6 +106,8 @@ pub struct Binder<'a> {
     /// Slots used by correlated subqueries.
     slots: usize,
     levels: Vec<Level>,
+    /// Index of the first entry of `levels` that belongs to the FROM clause being bound.
+    from_start: usize,
     /// Tables of WITH in reach, innermost last.
     ctes: Vec<with::Visible>,
     /// Tables of WITH so far, which are numbered.
@@ -181,6 +183,7 @@ impl<'a> Binder<'a> {
             param_positions: Vec::new(),
             slots: 0,
             levels: Vec::new(),
+            from_start: 0,
             ctes: Vec::new(),
             cte_count: 0,
             no_recursion: None,

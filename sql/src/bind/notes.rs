@@ -140,9 +140,9 @@ impl Binder<'_> {
         }
     }
 
-    /// Columns of the present level stand for a `*`.
-    pub(super) fn note_star(&self, columns: &[ScopeColumn], position: usize) {
-        if let (Some(_), Some(level)) = (&self.notes, self.levels.last()) {
+    /// Columns of the level at `depth` stand for a `*`.
+    pub(super) fn note_star(&self, depth: usize, columns: &[ScopeColumn], position: usize) {
+        if let (Some(_), Some(level)) = (&self.notes, self.levels.get(depth)) {
             let shown = columns.iter().filter(|column| !column.hidden);
             let noted = shown.clone().map(|column| self.noted(&level.scope.relations, column)).collect();
             self.note(|notes| {

@@ -216,6 +216,9 @@ pub struct Level {
     pub takes_sets: bool,
     /// Whether subqueries may see it (FROM items see their left neighbours only under LATERAL).
     pub visible: bool,
+    /// For the left side of a join: the depth of the first level of the same FROM clause. Nested
+    /// joins add a level each, but share one namespace.
+    pub from_start: Option<usize>,
     /// Where columns were last named, for errors about grouping.
     pub named: Vec<(usize, usize, String)>,
 }
@@ -238,6 +241,7 @@ impl Level {
             shares_calls: false,
             takes_sets: false,
             visible: true,
+            from_start: None,
             named: Vec::new(),
         }
     }
@@ -303,6 +307,13 @@ impl Binder<'_> {
                 continue;
             }
             let Some(column) = self.column_at(depth, parts, position)? else { continue };
+            if let ([name], Some(start)) = (parts, self.levels[depth].from_start) {
+                for sibling in start..depth {
+                    if self.column_at(sibling, parts, position)?.is_some() {
+                        return Err(ambiguous_column(&name.name, position));
+                    }
+                }
+            }
             self.note_column(depth, &column, position);
             self.need_column(column.source, Rights::SELECT);
             if depth + 1 == top {
@@ -328,7 +339,7 @@ impl Binder<'_> {
     }
 
     /// What stands for a value of an outer query's row.
-    fn captured(&mut self, depth: usize, value: Scalar) -> Scalar {
+    pub(super) fn captured(&mut self, depth: usize, value: Scalar) -> Scalar {
         let ty = value.ty();
         let captures = &mut self.levels[depth].captures;
         if let Scalar::Column { index, .. } = value
@@ -397,11 +408,7 @@ impl Binder<'_> {
         let mut found = columns.iter().filter(|c| c.name == name && (!c.hidden || c.is_system));
         let first = found.next();
         if found.next().is_some() {
-            return Err(SqlError::new(
-                SqlState::AMBIGUOUS_COLUMN,
-                format!("column reference \"{name}\" is ambiguous"),
-            )
-            .at(position));
+            return Err(ambiguous_column(name, position));
         }
         if first.is_none() && parts.len() > 1 {
             return Err(SqlError::new(
@@ -411,6 +418,16 @@ impl Binder<'_> {
             .at(position));
         }
         Ok(first.cloned())
+    }
+
+    /// Finds the innermost visible relation of this name, and the depth of its level.
+    pub(super) fn visible_relation(&self, parts: &[Ident]) -> Result<Option<(usize, &Relation)>> {
+        for depth in (0..self.levels.len()).rev().filter(|depth| self.levels[*depth].visible) {
+            if let Some(relation) = self.relation_at(depth, parts)? {
+                return Ok(Some((depth, relation)));
+            }
+        }
+        Ok(None)
     }
 
     /// Finds a relation of a level by its qualified name.
@@ -502,6 +519,10 @@ impl Binder<'_> {
         }
         best.map(|(_, column)| format!("Perhaps you meant to reference the column \"{column}\"."))
     }
+}
+
+fn ambiguous_column(name: &str, position: usize) -> SqlError {
+    SqlError::new(SqlState::AMBIGUOUS_COLUMN, format!("column reference \"{name}\" is ambiguous")).at(position)
 }
 
 fn edit_distance(a: &str, b: &str) -> usize {

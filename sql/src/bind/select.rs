@@ -459,12 +459,10 @@ impl Binder<'_> {
                         .at(*position));
                     }
                     let columns = scope.columns.clone();
-                    self.note_star(&columns, *position);
-                    self.star(columns, *position, &mut out);
+                    self.star(self.levels.len() - 1, columns, *position, &mut out);
                 }
                 SelectItem::Expr { expr: Expr { kind: ExprKind::Wildcard(parts), position }, .. } => {
-                    let depth = self.levels.len() - 1;
-                    let Some(relation) = self.relation_at(depth, parts)? else {
+                    let Some((depth, relation)) = self.visible_relation(parts)? else {
                         if let Some(fields) = self.variable_fields(parts)? {
                             self.note_parameter_star(parts, *position);
                             let item =
@@ -482,8 +480,7 @@ impl Binder<'_> {
                         .at(*position));
                     };
                     let columns = relation.columns.clone();
-                    self.note_star(&columns, *position);
-                    self.star(columns, *position, &mut out);
+                    self.star(depth, columns, *position, &mut out);
                 }
                 SelectItem::Expr { expr: Expr { kind: ExprKind::Fields(operand), position }, .. } => {
                     let fields = self.all_fields(operand, *position)?;
@@ -513,10 +510,12 @@ impl Binder<'_> {
         Ok(out)
     }
 
-    fn star(&mut self, columns: Vec<super::scope::ScopeColumn>, position: usize, out: &mut Vec<Item>) {
+    /// Expands `*` to `columns` of the level at `depth`, which may belong to an outer query.
+    fn star(&mut self, depth: usize, columns: Vec<super::scope::ScopeColumn>, position: usize, out: &mut Vec<Item>) {
+        self.note_star(depth, &columns, position);
+        let is_outer = depth + 1 < self.levels.len();
         for column in columns.into_iter().filter(|c| !c.hidden) {
             if let Scalar::Column { index, .. } = column.value {
-                let depth = self.levels.len() - 1;
                 let owner = self.levels[depth]
                     .scope
                     .relations
@@ -528,10 +527,11 @@ impl Binder<'_> {
                     })
                     .map(|r| format!("{}.{}", r.alias, column.name));
                 let shown = owner.unwrap_or_else(|| column.name.clone());
-                self.level().named.push((index, position, shown));
+                self.levels[depth].named.push((index, position, shown));
             }
             self.need_column(column.source, Rights::SELECT);
-            out.push(Item { value: column.value, name: column.name, source: column.source, position });
+            let value = if is_outer { self.captured(depth, column.value) } else { column.value };
+ out.push(Item { value, name: column.name, source: column.source, position });
         }
     }
 
