@@ -98,7 +98,7 @@ impl Binder<'_> {
         let values = self.inserted_values(&table, &columns, given)?;
         let on_conflict =
             insert.on_conflict.as_ref().map(|c| self.on_conflict(&target, &seen, c)).transpose()?;
-        self.check_through(&target, Verb::Insert)?;
+        let view_checks = self.checks_through(&target, Verb::Insert)?.into();
         self.hold_inserted(&target, insert)?;
         if table.is_partitioned() {
             // Behind the new row there is the OID of its partition.
@@ -115,6 +115,7 @@ impl Binder<'_> {
             values,
             on_conflict,
             returning,
+view_checks,
         })?;
         Ok(share(plan, tables))
     }
@@ -155,14 +156,6 @@ impl Binder<'_> {
             values.push(value);
         }
         Ok(values)
-    }
-
-    /// Has rows checked that come through views with a check option.
-    fn check_through(&mut self, target: &Target, verb: Verb) -> Result<()> {
-        let checks = self.checks_through(target, verb)?;
-        let table = target.table.id;
-        self.checks_of_views.extend(checks.into_iter().map(|(view, condition)| (table, view, condition)));
-        Ok(())
     }
 
     /// VALUES of an INSERT: each expression is converted to its column's type.
@@ -671,14 +664,14 @@ impl Binder<'_> {
         })();
         self.levels.pop();
         let (plan, assignments) = bound?;
-        self.check_through(&target, Verb::Update)?;
+        let view_checks = self.checks_through(&target, Verb::Update)?.into();
         let asked =
             commands.iter().map(|command| (Moment::Update, *command, *command == PolicyCommand::Update));
         self.hold_written(&target, &asked.collect::<Vec<_>>())?;
         let table = target.table;
         let plan = self.returning(&update.returning, scope, |mut returning| {
             returning.iter_mut().for_each(|exprs| renew_xmin(exprs, &table, &plan));
-            Op::Update { table, input: Box::new(plan), assignments, returning }
+            Op::Update { table, input: Box::new(plan), assignments, returning, view_checks }
         })?;
         Ok(share(plan, tables))
     }

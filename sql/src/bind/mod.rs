@@ -147,8 +147,6 @@ pub struct Binder<'a> {
     view_depth: usize,
     /// All views that the statement uses, and tables whose policies it heeds.
     views: Vec<Arc<TableDesc>>,
-    /// What new rows must meet that come to tables through views, with the views' names.
-    checks_of_views: Vec<(Oid, String, Scalar)>,
     /// A materialized view without rows that is read.
     unpopulated: Option<String>,
     /// Locking clauses of the present FROM clause, which apply to what is below its views.
@@ -204,7 +202,6 @@ impl<'a> Binder<'a> {
             within: Vec::new(),
             view_depth: 0,
             views: Vec::new(),
-            checks_of_views: Vec::new(),
             unpopulated: None,
             locking: Vec::new(),
             policy_checks: Vec::new(),
@@ -225,11 +222,6 @@ impl<'a> Binder<'a> {
     /// Tables that the statement reads or changes with all that inherit from them.
     pub fn families(&mut self) -> Vec<Arc<Family>> {
         std::mem::take(&mut self.families)
-    }
-
-    /// What the rows must meet that the statement writes through views, with the views' names.
-    pub fn view_checks(&mut self) -> Vec<(Oid, String, Scalar)> {
-        std::mem::take(&mut self.checks_of_views)
     }
 
     /// Fails where the statement reads what was never filled.

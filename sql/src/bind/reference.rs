@@ -1,5 +1,6 @@
 //! Foreign keys: how rows are found along them, and what is done with those found.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Binder;
@@ -59,7 +60,7 @@ impl Changes {
     }
 
     /// With what is generated from changed columns.
-    fn with_generated(&self, table: &TableDesc) -> Changes {
+    pub(crate) fn with_generated(&self, table: &TableDesc) -> Changes {
         let mut all = self.clone();
         for (position, column) in table.columns.iter().enumerate() {
             let is_changed = |generated: &RowExpression| self.touches(table, &generated.columns);
@@ -83,7 +84,7 @@ impl Changes {
         all
     }
 
-    pub(super) fn touches(&self, table: &TableDesc, columns: &[i16]) -> bool {
+    pub(crate) fn touches(&self, table: &TableDesc, columns: &[i16]) -> bool {
         self.updates.iter().any(|position| columns.contains(&table.columns[*position].attnum))
     }
 }
@@ -102,32 +103,35 @@ impl Binder<'_> {
     pub fn rules(&mut self, changed: impl IntoIterator<Item = (Arc<TableDesc>, Changes)>) -> Result<Rules> {
         let mut rules = Rules { detached: self.settings.detached.clone(), ..Rules::default() };
         let (mut reached, mut done) = (Vec::new(), Vec::new());
+        let mut direct: BTreeMap<_, Changes> = BTreeMap::new();
         for (table, changes) in changed {
             for (table, changes) in self.changed_with(&mut rules, table, changes, false)? {
                 self.bind_expressions(&table)?;
-                let changes = changes.with_generated(&table);
+                // A statement can change a table both by name and through its parent.
+                let merged = direct.entry(table.id).or_default();
+                merged.add(changes.with_generated(&table));
                 let keys = self.keys_to(&table);
                 let has_none = table.checks.is_empty() && table.foreign_keys.is_empty() && keys.is_empty();
                 let has_late = table.late_keys().next().is_some();
                 if has_none && !has_late && table.triggers.is_empty() {
                     continue;
                 }
-                let own = self.table_rules(&table, &changes)?;
+                let own = self.table_rules(&table, merged)?;
                 reached.append(&mut changed_by(&own));
                 rules.tables.insert(table.id, own);
             }
         }
         while let Some(child) = reached.pop() {
             let changes = Changes::by_keys(&child);
-            for (child, changes) in self.changed_with(&mut rules, child, changes, true)? {
+            for (child, mut changes) in self.changed_with(&mut rules, child, changes, true)? {
                 if !done.contains(&child.id) {
                     done.push(child.id);
                     self.bind_expressions(&child)?;
                     let mut own = self.table_rules(&child, &Changes::all(&child))?;
+                    changes.add(direct.remove(&child.id).unwrap_or_default());
                     own.triggers = self.triggers(&child, &changes)?;
                     reached.append(&mut changed_by(&own));
-                    let before = rules.tables.insert(child.id, own);
-                    rules.own.extend(before.map(|before| (child.id, before)));
+                    rules.tables.insert(child.id, own);
                 }
             }
         }

@@ -14,7 +14,7 @@ use crate::catalog::TableDesc;
 use crate::ddl::builder::Filling;
 use crate::exec::bulk::{self, Bulks};
 use crate::exec::references::{Events, Links};
-use crate::exec::writer::{TableWriter, WriteState};
+use crate::exec::writer::{TableWriter, WriteOperation, WriteState};
 use crate::exec::{Context, Memory, Operator};
 use crate::expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
 use crate::plan::Rules;
@@ -120,7 +120,7 @@ impl CopyIn {
             has_begun: false,
             calling_defaults,
             row: vec![Datum::Null; table.columns.len()],
-            writer: TableWriter::with_members(table, rules)?,
+            writer: TableWriter::with_members(table, rules, WriteOperation::default())?,
             links: Links::new(rules)?,
             header_due: options.header,
             options,

@@ -30,7 +30,7 @@ use super::system_scan::SystemScanPlan;
 use super::values::ValuesPlan;
 use super::window::{self, WindowPlan};
 use super::with::{TableOfWithPlan, WithPlan};
-use super::writer::TableWriter;
+use super::writer::{TableWriter, WriteOperation};
 use super::{Plan, PlanRef};
 use crate::Result;
 use crate::ast::{LockWait, RowLock};
@@ -109,6 +109,14 @@ fn merge_events(clauses: &[MergeClause]) -> &'static [Event] {
         (false, true, true) => &ALL[1..],
         (false, false, true) => &ALL[2..],
     }
+}
+
+fn merge_operation(clauses: &[MergeClause]) -> WriteOperation {
+    let assignments = clauses.iter().flat_map(|clause| match &clause.action {
+        MergeAction::Update(assignments) => assignments.as_slice(),
+        _ => &[],
+    });
+    WriteOperation::new(&[], assignments)
 }
 
 fn merge_step(clause: &MergeClause) -> Result<MergeStep> {
@@ -488,10 +496,11 @@ impl Compiler<'_> {
             Op::TableOfWith { number, columns, .. } => {
                 Arc::new(TableOfWithPlan { number: *number, columns: columns.as_slice().into() })
             }
-            Op::Insert { table, input, values, on_conflict, returning } => {
+            Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
                 let sequences = sequences(values.iter().chain(returning.iter().flatten()));
                 let reads_own_table = !self.is_alone || reads(input, table);
                 let input = self.below_drawing(input, &sequences)?;
+                let operation = WriteOperation::new(view_checks, on_conflict.iter().flat_map(|c| &c.assignments));
                 let on_conflict = match on_conflict {
                     None => None,
                     Some(OnConflict { arbiters, assignments: a, filter, subqueries }) => Some(ConflictPlan {
@@ -505,7 +514,7 @@ impl Compiler<'_> {
                     }),
                 };
                 Arc::new(Arc::new(InsertPlan {
-                    writer: TableWriter::of_statement(table.clone(), self.rules)?,
+                    writer: TableWriter::of_statement(table.clone(), self.rules, operation)?,
                     links: self.links.clone(),
                     reads_own_table,
                     input,
@@ -515,8 +524,8 @@ impl Compiler<'_> {
                     sequences,
                 }))
             }
-            Op::Update { table, input, assignments: a, returning } => Arc::new(Arc::new(UpdatePlan {
-                writer: TableWriter::of_statement(table.clone(), self.rules)?,
+            Op::Update { table, input, assignments: a, returning, view_checks } => Arc::new(Arc::new(UpdatePlan {
+                writer: TableWriter::of_statement(table.clone(), self.rules, WriteOperation::new(view_checks, a))?,
                 links: self.links.clone(),
                 may_repeat: joins(input),
                 tells_table: tells_table(&input.schema, table),
@@ -527,7 +536,7 @@ impl Compiler<'_> {
             })),
             Op::Delete { table, input, returning } => Arc::new(Arc::new(DeletePlan {
                 writer: {
-                    let writer = TableWriter::of_statement(table.clone(), self.rules)?;
+                    let writer = TableWriter::of_statement(table.clone(), self.rules, WriteOperation::default())?;
                     if returning.is_none() {
                         self.unread = writer.unread_when_deleted();
                     }
@@ -539,7 +548,7 @@ impl Compiler<'_> {
                 returning: returning.as_ref().map(Program::compile_all).transpose()?,
             })),
             Op::Merge { table, input, clauses } => Arc::new(Arc::new(MergePlan {
-                writer: TableWriter::of_statement(table.clone(), self.rules)?,
+                writer: TableWriter::of_statement(table.clone(), self.rules, merge_operation(clauses))?,
                 events: merge_events(clauses),
                 links: self.links.clone(),
                 input: self.node(input)?,

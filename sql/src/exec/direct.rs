@@ -11,7 +11,7 @@ use super::access::AccessPlan;
 use super::limit::count_rows;
 use super::modify::{Assignments, assign, assigned};
 use super::references::Links;
-use super::writer::{TableWriter, WriteState};
+use super::writer::{TableWriter, WriteOperation, WriteState};
 use crate::catalog::TableDesc;
 use crate::expr::{Program, Scalar, SequenceRef, collect_sequences};
 use crate::plan::physical::{Node, Op};
@@ -228,14 +228,15 @@ impl DirectPlan {
     }
 
     fn update(root: &Node, rules: &Arc<Rules>) -> Result<Option<DirectPlan>> {
-        let Op::Update { table, input, assignments, returning } = &root.op else { return Ok(None) };
+        let Op::Update { table, input, assignments, returning, view_checks } = &root.op else { return Ok(None) };
         let Some((access, filter)) = Self::target(input)? else { return Ok(None) };
+        let operation = WriteOperation::new(view_checks, assignments);
         let assignments = assignments
             .iter()
             .map(|a| Ok((a.column, Program::compile(&a.value)?)))
             .collect::<Result<Assignments>>()?;
         Ok(Some(DirectPlan::Update(PointUpdate {
-            writer: TableWriter::of_statement(table.clone(), rules)?,
+            writer: TableWriter::of_statement(table.clone(), rules, operation)?,
             links: Links::new(rules)?,
             access,
             filter,
@@ -257,7 +258,7 @@ impl DirectPlan {
     }
 
     fn insert(root: &Node, rules: &Arc<Rules>) -> Result<Option<DirectPlan>> {
-        let Op::Insert { table, input, values, on_conflict: None, returning } = &root.op else {
+        let Op::Insert { table, input, values, on_conflict: None, returning, view_checks } = &root.op else {
             return Ok(None);
         };
         let Op::Values { rows } = &input.op else { return Ok(None) };
@@ -267,7 +268,7 @@ impl DirectPlan {
             collect_sequences(scalar, &mut sequences);
         }
         Ok(Some(DirectPlan::Insert(InsertRow {
-            writer: TableWriter::of_statement(table.clone(), rules)?,
+            writer: TableWriter::of_statement(table.clone(), rules, WriteOperation::new(view_checks, []))?,
             links: Links::new(rules)?,
             source: Program::compile_all(source)?,
             values: Program::compile_all(values)?,

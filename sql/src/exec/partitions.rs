@@ -8,7 +8,7 @@ use cairn_txn::LockStrength;
 use super::Context;
 use super::access::AccessPlan;
 use super::triggers::check_unmodified;
-use super::writer::{TableWriter, WriteState};
+use super::writer::{TableWriter, WriteOperation, WriteState};
 use crate::catalog::{Oid, TableDesc};
 use crate::expr::EvalContext;
 use crate::plan::family::{Family, Member, Part, Partitions};
@@ -92,15 +92,16 @@ pub struct Members {
     /// The tables.
     pub family: Arc<Family>,
     rules: Arc<Rules>,
+    operation: WriteOperation,
     writers: Vec<OnceLock<TableWriter>>,
 }
 
 impl Members {
     /// Those of a table that a statement changes; `None`: it is alone.
-    pub fn new(table: Oid, rules: &Arc<Rules>) -> Option<Arc<Members>> {
+    pub fn new(table: Oid, rules: &Arc<Rules>, operation: WriteOperation) -> Option<Arc<Members>> {
         let family = rules.families.iter().find(|family| family.table.id == table)?.clone();
         let writers = family.members.iter().map(|_| OnceLock::new()).collect();
-        Some(Arc::new(Members { family, rules: rules.clone(), writers }))
+        Some(Arc::new(Members { family, rules: rules.clone(), operation, writers }))
     }
 
     /// The writer to a member.
@@ -108,7 +109,7 @@ impl Members {
         if let Some(writer) = self.writers[member].get() {
             return Ok(writer);
         }
-        let writer = TableWriter::of_member(&self.family, member, &self.rules)?;
+        let writer = TableWriter::of_member(&self.family, member, &self.rules, &self.operation)?;
         Ok(self.writers[member].get_or_init(|| writer))
     }
 

@@ -26,7 +26,7 @@ use super::modify::{Assignments, assign};
 use super::noted::{Note, Notes};
 use super::scan::read_row;
 use super::triggers::{Changed, Waiting};
-use super::writer::{TableWriter, WriteState};
+use super::writer::{TableWriter, WriteOperation, WriteState};
 use super::{Context, Meters, Operator, PlanRef, compile};
 use crate::catalog::{ForeignKeyDesc, LateKey, Oid, ReferentialAction, RuleEvent, TableDesc};
 use crate::expr::{EvalContext, Program};
@@ -257,6 +257,9 @@ struct ReferrerPlan {
     is_keyed: bool,
     on_update: Assignments,
     on_delete: Assignments,
+    /// Writers for ON UPDATE and ON DELETE. Present only if `UPDATE OF` triggers must distinguish
+    /// these actions from others; otherwise all actions share the child table's writer.
+    writers: Option<Box<[TableWriter; 2]>>,
 }
 
 /// A key that went away, for one foreign key to look at.
@@ -572,11 +575,21 @@ fn describe(table: &TableDesc, columns: &[usize], row: &[Datum], text: &TextCont
 }
 
 impl ReferrerPlan {
-    fn new(table: &TableDesc, referrer: &Referrer) -> Result<ReferrerPlan> {
+    fn new(table: &TableDesc, referrer: &Referrer, rules: &Arc<Rules>) -> Result<ReferrerPlan> {
         let compiled = |assignments: &[Assignment]| {
             assignments.iter().map(|a| Ok((a.column, Program::compile(&a.value)?))).collect::<Result<_>>()
         };
+        let writer = |assignments: &[Assignment]| {
+            TableWriter::with_members(referrer.child.clone(), rules, WriteOperation::new(&[], assignments))
+        };
+        let updates = !referrer.on_update.is_empty() || !referrer.on_delete.is_empty();
+        let mut triggers = rules.tables.values().flat_map(|rules| &rules.triggers);
+        let writers = match updates && triggers.any(|(trigger, _)| !trigger.columns.is_empty()) {
+            true => Some(Box::new([writer(&referrer.on_update)?, writer(&referrer.on_delete)?])),
+            false => None,
+        };
         Ok(ReferrerPlan {
+            writers,
             key: referrer.key.clone(),
             child: referrer.child.clone(),
             columns: positions(table, &referrer.key.referenced),
@@ -610,10 +623,10 @@ impl Links {
         let mut tables = BTreeMap::new();
         for (id, rules_of_table) in &rules.tables {
             let table = &rules_of_table.table;
-            let referrers = rules_of_table.referrers.iter().map(|r| ReferrerPlan::new(table, r));
+            let referrers = rules_of_table.referrers.iter().map(|r| ReferrerPlan::new(table, r, rules));
             let referrers = referrers.collect::<Result<_>>()?;
-            tables
-                .insert(*id, Linked { writer: TableWriter::with_members(table.clone(), rules)?, referrers });
+            let writer = TableWriter::with_members(table.clone(), rules, WriteOperation::default())?;
+tables.insert(*id, Linked { writer, referrers });
         }
         Ok(Some(Arc::new(Links { tables })))
     }
@@ -731,11 +744,15 @@ impl Links {
     ) -> Result<()> {
         for gone in gone {
             let referrer = gone.referrer;
-            let child = self.tables.get(&referrer.child.id);
+            let writer = match referrer.writers.as_deref() {
+                _ if gone.restricts() => None,
+                Some([on_update, on_delete]) => Some(if gone.new.is_some() { on_update } else { on_delete }),
+                None => self.tables.get(&referrer.child.id).map(|child| &child.writer),
+            };
             let mut rows = Referring::open(cx.eval, gone);
             while let Some(batch) = rows.next(cx, now).await? {
                 for row in batch {
-                    let Some(Linked { writer, .. }) = child.filter(|_| !gone.restricts()) else {
+                    let Some(writer) = writer else {
                         return Err(self.still_referenced(gone, &cx.eval.text));
                     };
                     gone.check_rules()?;

@@ -14,6 +14,7 @@ use super::references::{Deferred, Events};
 use super::spill::Buffer;
 use super::writer::TableWriter;
 use crate::batch::Batch;
+use crate::bind::Changes;
 use crate::catalog::trigger::TriggerTiming;
 use crate::catalog::{ColumnDesc, Oid, TableDesc, TriggerDesc};
 use crate::expr::Program;
@@ -99,12 +100,16 @@ fn is_for(trigger: &TriggerDesc, event: Event) -> bool {
 
 impl Triggers {
     /// Compiles those of a table; `None`: there are none.
-    pub fn new(rules: &TableRules) -> Result<Option<Arc<Triggers>>> {
+    /// `assigned` holds the positions of the columns that updates assign, for `UPDATE OF`.
+    pub fn new(rules: &TableRules, assigned: &[usize]) -> Result<Option<Arc<Triggers>>> {
         if rules.triggers.is_empty() {
             return Ok(None);
         }
+        let changes = Changes { updates: assigned.to_vec(), ..Changes::default() }.with_generated(&rules.table);
         let compiled = rules.triggers.iter().map(|(trigger, condition)| {
-            Ok((trigger.clone(), condition.as_ref().map(Program::compile).transpose()?))
+            let mut trigger = trigger.clone();
+            trigger.on_update &= trigger.columns.is_empty() || changes.touches(&rules.table, &trigger.columns);
+            Ok((trigger, condition.as_ref().map(Program::compile).transpose()?))
         });
         let columns = rules.table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
         Ok(Some(Arc::new(Triggers {

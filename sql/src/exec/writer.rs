@@ -16,6 +16,7 @@ use crate::catalog::system::definition::part_of_key;
 use crate::catalog::{ColumnDesc, IndexColumn, IndexDesc, TableDesc};
 use crate::expr::{EvalContext, Program, Scalar};
 use crate::plan::family::{Family, Member};
+use crate::plan::physical::Assignment;
 use crate::plan::readable::readable;
 use crate::plan::{Moment, Rules};
 use crate::session::Event;
@@ -60,6 +61,24 @@ pub struct TableWriter {
     named: Arc<TableDesc>,
     /// Of a partition that a statement names: the partitioned table, and the partition's place there.
     home: Option<(Arc<Family>, usize)>,
+}
+
+/// What distinguishes one write operation from others that the same statement applies to the same
+/// table, through WITH, rules or foreign key actions.
+#[derive(Clone, Debug, Default)]
+pub struct WriteOperation {
+    /// WITH CHECK OPTION: view names and their conditions over the new row.
+    view_checks: Vec<(String, Scalar)>,
+    /// Positions of the columns that SET assigns. They select the `UPDATE OF` triggers.
+    assigned: Vec<usize>,
+}
+
+impl WriteOperation {
+    /// Describes an operation. Both arguments refer to the columns of the table that it names.
+    pub fn new<'a>(view_checks: &[(String, Scalar)], assignments: impl IntoIterator<Item = &'a Assignment>) -> WriteOperation {
+        let assigned = assignments.into_iter().map(|assignment| assignment.column).collect();
+        WriteOperation { view_checks: view_checks.to_vec(), assigned }
+    }
 }
 
 /// What a statement has written, for the parts of it that write: one at a time has it.
@@ -148,6 +167,11 @@ impl WriteState {
 impl TableWriter {
     /// A writer to a table, whose rows have to satisfy its rules among `rules`.
     pub fn new(table: Arc<TableDesc>, rules: &Rules) -> Result<TableWriter> {
+        TableWriter::assigning(table, rules, &[])
+    }
+
+    /// Creates a writer whose updates assign the columns at these positions.
+    fn assigning(table: Arc<TableDesc>, rules: &Rules, assigned: &[usize]) -> Result<TableWriter> {
         let not_null = table.columns.iter().enumerate().filter(|(_, c)| c.not_null && !c.hidden);
         let not_null = not_null.map(|(i, _)| i).collect();
         let is_key = |index: &&IndexDesc| index.unique && index.predicate.is_none() && index.is_plain();
@@ -160,7 +184,7 @@ impl TableWriter {
         let checks = checks.collect::<Result<Vec<_>>>()?;
         let (calling_checks, checks) = checks.into_iter().partition(|(_, check)| check.calls_routines());
         let relations = Relations::new(&table, rules)?;
-        let triggers = rules.tables.get(&table.id).map(Triggers::new).transpose()?.flatten();
+        let triggers = rules.tables.get(&table.id).map(|rules| Triggers::new(rules, assigned)).transpose()?.flatten();
         let home = rules.homes.iter().find(|(id, ..)| *id == table.id);
         let home = home.map(|(_, family, member)| (family.clone(), *member));
         let mut generated = Vec::new();
@@ -232,29 +256,28 @@ impl TableWriter {
     }
 
     /// A writer to a table with all those whose rows are its rows, too.
-    pub fn with_members(table: Arc<TableDesc>, rules: &Arc<Rules>) -> Result<TableWriter> {
-        let members = Members::new(table.id, rules);
-        Ok(TableWriter { members, ..TableWriter::new(table, rules)? })
+    pub fn with_members(table: Arc<TableDesc>, rules: &Arc<Rules>, operation: WriteOperation) -> Result<TableWriter> {
+        let mut writer = TableWriter::assigning(table, rules, &operation.assigned)?;
+        for (name, condition) in &operation.view_checks {
+            writer.views.push((name.clone(), Program::compile(condition)?));
+        }
+        writer.members = Members::new(writer.table.id, rules, operation);
+        Ok(writer)
     }
 
     /// A writer to the table that a statement changes itself.
-    pub fn of_statement(table: Arc<TableDesc>, rules: &Arc<Rules>) -> Result<TableWriter> {
-        let mut writer = TableWriter::with_members(table, rules)?;
-        if let Some(own) = rules.own.get(&writer.table.id) {
-            writer.triggers = Triggers::new(own)?;
-        }
-        for (_, name, condition) in rules.views.iter().filter(|(changed, ..)| *changed == writer.table.id) {
-            writer.views.push((name.clone(), Program::compile(condition)?));
-        }
+    pub fn of_statement(table: Arc<TableDesc>, rules: &Arc<Rules>, operation: WriteOperation) -> Result<TableWriter> {
+        let mut writer = TableWriter::with_members(table, rules, operation)?;
         writer.policies = Policies::new(writer.table.id, &rules.policies)?;
         writer.is_discreet = writer.policies.is_some();
         Ok(writer)
     }
 
     /// A writer to a member of the family that a statement changes.
-    pub fn of_member(family: &Family, member: usize, rules: &Rules) -> Result<TableWriter> {
+    pub fn of_member(family: &Family, member: usize, rules: &Rules, operation: &WriteOperation) -> Result<TableWriter> {
         let Member { table, columns, .. } = &family.members[member];
-        let mut writer = TableWriter::new(table.clone(), rules)?;
+        let assigned: Vec<usize> = operation.assigned.iter().filter_map(|at| columns[*at]).collect();
+let mut writer = TableWriter::assigning(table.clone(), rules, &assigned)?;
         writer.named = family.table.clone();
         writer.is_discreet = rules.policies.iter().any(|check| check.table == family.table.id);
         let column = |(place, column): (&Option<usize>, &ColumnDesc)| match place {
@@ -263,7 +286,7 @@ impl TableWriter {
             None => Scalar::Const { value: Datum::Null, ty: column.ty },
         };
         let columns: Vec<Scalar> = columns.iter().zip(&family.table.columns).map(column).collect();
-        for (_, name, condition) in rules.views.iter().filter(|(changed, ..)| *changed == family.table.id) {
+        for (name, condition) in &operation.view_checks {
             let mut condition = condition.clone();
             condition.substitute(&columns);
             writer.views.push((name.clone(), Program::compile(&condition)?));

@@ -51,12 +51,12 @@ pub fn reorder(plan: Plan) -> Plan {
             set_rows(&mut next, number, estimate);
             Op::Recursive { number, first: below(first), next: below(next), distinct }
         }
-        Op::Insert { table, input, values, on_conflict, returning } => {
+        Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
             let on_conflict = on_conflict.map(|conflict| conflict.map_plans(reorder));
-            Op::Insert { table, input: below(input), values, on_conflict, returning }
+            Op::Insert { table, input: below(input), values, on_conflict, returning, view_checks }
         }
-        Op::Update { table, input, assignments, returning } => {
-            Op::Update { table, input: below(input), assignments, returning }
+        Op::Update { table, input, assignments, returning, view_checks } => {
+            Op::Update { table, input: below(input), assignments, returning, view_checks }
         }
         Op::Delete { table, input, returning } => Op::Delete { table, input: below(input), returning },
         Op::Merge { table, input, clauses } => Op::Merge { table, input: below(input), clauses },

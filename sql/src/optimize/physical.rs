@@ -227,26 +227,26 @@ impl Builder<'_> {
                 let op = Op::TableOfWith { number, name, columns };
                 unordered(Node { op, schema, rows, cost: rows * ROW })
             }
-            logical::Op::Insert { table, input, values, on_conflict, returning } => {
+            logical::Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
                 let input = self.build(*input, &Wish::default()).node;
                 let mut build = |plan| self.build(plan, &Wish::default()).node;
                 let on_conflict = on_conflict.map(|conflict| conflict.map_plans(&mut build));
                 let (rows, cost) = (input.rows, input.cost + input.rows);
                 let input = Box::new(input);
                 unordered(Node {
-                    op: Op::Insert { table, input, values, on_conflict, returning },
+                    op: Op::Insert { table, input, values, on_conflict, returning, view_checks },
                     schema,
                     rows,
                     cost,
                 })
             }
-            logical::Op::Update { table, input, assignments, mut returning } => {
+            logical::Op::Update { table, input, assignments, mut returning, view_checks } => {
                 skip_key(&mut returning, table.columns.len());
                 let input = self.build(*input, &Wish::default()).node;
                 let (rows, cost) = (input.rows, input.cost + input.rows);
                 let input = Box::new(input);
                 unordered(Node {
-                    op: Op::Update { table, input, assignments, returning },
+                    op: Op::Update { table, input, assignments, returning, view_checks },
                     schema,
                     rows,
                     cost,

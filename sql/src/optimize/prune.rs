@@ -239,7 +239,7 @@ pub fn prune(plan: Plan, needed: &Needed) -> (Plan, Map) {
             let (first, next) = (Box::new(exactly(*first, &every).0), Box::new(exactly(*next, &every).0));
             identity(Plan { op: Op::Recursive { number, first, next, distinct }, schema })
         }
-        Op::Insert { table, input, mut values, on_conflict, returning } => {
+        Op::Insert { table, input, mut values, on_conflict, returning, view_checks } => {
             let mut below = Needed::new();
             values.iter().for_each(|v| add(v, &mut below));
             let (input, map) = prune(*input, &below);
@@ -250,9 +250,9 @@ pub fn prune(plan: Plan, needed: &Needed) -> (Plan, Map) {
                 exactly(plan, &every).0
             };
             let on_conflict = on_conflict.map(|conflict| conflict.map_plans(whole));
-            identity(Plan { op: Op::Insert { table, input, values, on_conflict, returning }, schema })
+            identity(Plan { op: Op::Insert { table, input, values, on_conflict, returning, view_checks }, schema })
         }
-        Op::Update { table, input, mut assignments, mut returning } => {
+        Op::Update { table, input, mut assignments, mut returning, view_checks } => {
             let mut below: Needed = (0..=table.columns.len()).collect();
             // A row of a family may be in another table then.
             if tells_table(&input.schema, &table) {
@@ -264,7 +264,7 @@ pub fn prune(plan: Plan, needed: &Needed) -> (Plan, Map) {
             assignments.iter_mut().for_each(|a| remap(&mut a.value, &map));
             returning.iter_mut().flatten().for_each(|e| remap(e, &map));
             let input = Box::new(input);
-            identity(Plan { op: Op::Update { table, input, assignments, returning }, schema })
+            identity(Plan { op: Op::Update { table, input, assignments, returning, view_checks }, schema })
         }
         Op::Delete { table, input, mut returning } => {
             let mut below: Needed = (0..=table.columns.len()).collect();

@@ -123,14 +123,14 @@ pub fn push(plan: Plan, predicates: Vec<Scalar>) -> Plan {
             let next = Box::new(push(*next, Vec::new()));
             with(Op::Recursive { number, first, next, distinct }, predicates)
         }
-        Op::Insert { table, input, values, on_conflict, returning } => {
+        Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
             let input = Box::new(push(*input, Vec::new()));
             let on_conflict = on_conflict.map(|conflict| conflict.map_plans(|plan| push(plan, Vec::new())));
-            Plan { op: Op::Insert { table, input, values, on_conflict, returning }, schema }
+            Plan { op: Op::Insert { table, input, values, on_conflict, returning, view_checks }, schema }
         }
-        Op::Update { table, input, assignments, returning } => {
+        Op::Update { table, input, assignments, returning, view_checks } => {
             let input = Box::new(push(*input, Vec::new()));
-            Plan { op: Op::Update { table, input, assignments, returning }, schema }
+            Plan { op: Op::Update { table, input, assignments, returning, view_checks }, schema }
         }
         Op::Delete { table, input, returning } => {
             let input = Box::new(push(*input, Vec::new()));

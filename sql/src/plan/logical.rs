@@ -192,12 +192,14 @@ pub enum Op {
         values: Vec<Scalar>,
         on_conflict: Option<OnConflict<Plan>>,
         returning: Option<Vec<Scalar>>,
+        view_checks: Box<[(String, Scalar)]>,
     },
     Update {
         table: Arc<TableDesc>,
         input: Box<Plan>,
         assignments: Vec<Assignment>,
         returning: Option<Vec<Scalar>>,
+        view_checks: Box<[(String, Scalar)]>,
     },
     Delete {
         table: Arc<TableDesc>,

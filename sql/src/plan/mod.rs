@@ -309,7 +309,6 @@ fn finish(
     let changed: Vec<Arc<TableDesc>> = changes.values().map(|(table, _)| Arc::clone(table)).collect();
     let mut rules = binder.rules(changes.into_values())?;
     rules.need_functions(&changed, &mut needs);
-    rules.views = binder.view_checks();
     let (views, families) = (binder.views(), binder.families());
     let (roles, policies) = (binder.heeded_roles(), std::mem::take(&mut binder.policy_checks));
     let (places, current) = (std::mem::take(&mut binder.places), std::mem::take(&mut binder.current));

@@ -596,6 +596,8 @@ pub enum Op {
         on_conflict: Option<OnConflict<Node>>,
         /// RETURNING.
         returning: Option<Vec<Scalar>>,
+        /// WITH CHECK OPTION: view names and their conditions over the new row.
+        view_checks: Box<[(String, Scalar)]>,
     },
     /// Updates the input's rows. Input: all table columns, then the row's key, then any
     /// columns of FROM.
@@ -608,6 +610,8 @@ pub enum Op {
         assignments: Vec<Assignment>,
         /// Over the new row (all table columns) ++ the input's further columns.
         returning: Option<Vec<Scalar>>,
+        /// WITH CHECK OPTION: view names and their conditions over the new row.
+        view_checks: Box<[(String, Scalar)]>,
     },
     /// Deletes the input's rows; columns as for `Update`.
     Delete {

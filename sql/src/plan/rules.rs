@@ -14,17 +14,12 @@ use crate::expr::Scalar;
 pub struct Rules {
     /// By the table's OID.
     pub tables: BTreeMap<Oid, TableRules>,
-    /// Of those that foreign keys may change, too, the ones for what the statement changes itself: triggers are for certain
-    /// columns.
-    pub own: BTreeMap<Oid, TableRules>,
     /// Tables that are changed with others as one.
     pub families: Vec<Arc<Family>>,
     /// Partitions of those that take no more rows, as they are leaving.
     pub detached: Vec<Oid>,
     /// Partitions that the statement names, with the partitioned table and their place there.
     pub homes: Vec<(Oid, Arc<Family>, usize)>,
-    /// Conditions that rows must meet that the statement itself writes to a table, through views of these names.
-    pub views: Vec<(Oid, String, Scalar)>,
     /// What policies ask of the rows that the statement itself writes.
     pub policies: Vec<PolicyCheck<Node>>,
 }
@@ -120,7 +115,7 @@ impl Rules {
         let calls = |rules: &TableRules| {
             !rules.triggers.is_empty() || rules.checks.iter().any(|(_, condition)| condition.calls_routines())
         };
-        self.tables.values().chain(self.own.values()).any(calls)
+        self.tables.values().any(calls)
             || self.policies.iter().any(|check| check.condition.calls_routines())
     }
 
