@@ -194,7 +194,7 @@ impl CopyIn {
     /// Inserts the rows of what has come so far, with all that users' routines do.
     async fn run_calling(&mut self, cx: &mut Context<'_>, data: Option<&[u8]>) -> Result<()> {
         if !std::mem::replace(&mut self.has_begun, true) {
-            self.writer.before_statement(cx, &[Event::Insert]).await?;
+            self.writer.before_statement(cx, &mut self.state.events, &[Event::Insert]).await?;
         }
         match data {
             Some(data) if self.options.binary => self.binary.push(data),

@@ -344,8 +344,10 @@ impl Plan for Arc<MergePlan> {
 impl Operator for Modify {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            if !std::mem::replace(&mut self.has_begun, true) {
-                self.which.writer().before_statement(cx, self.which.events()).await?;
+            if !std::mem::replace(&mut self.has_begun, true) && self.which.writer().triggers.is_some() {
+let mut state = self.writes.take();
+self.which.writer().before_statement(cx, &mut state.events, self.which.events()).await?;
+self.writes.put(state);
             }
             let Some(batch) = self.input.next(cx).await? else {
                 match &mut self.which {

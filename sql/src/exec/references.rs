@@ -25,7 +25,7 @@ use super::lock_rows::changed_meanwhile;
 use super::modify::{Assignments, assign};
 use super::noted::{Note, Notes};
 use super::scan::read_row;
-use super::triggers::{Changed, Waiting};
+use super::triggers::{Changed, StatementTriggers, Waiting};
 use super::writer::{TableWriter, WriteOperation, WriteState};
 use super::{Context, Meters, Operator, PlanRef, compile};
 use crate::catalog::{ForeignKeyDesc, LateKey, Oid, ReferentialAction, RuleEvent, TableDesc};
@@ -59,6 +59,8 @@ pub struct Events {
     missing: usize,
     /// Rows for triggers that run behind all this.
     pub changed: Notes<Changed>,
+    /// State of the statement-level triggers.
+    pub statements: StatementTriggers,
 }
 
 /// A row refers to a key.
@@ -749,6 +751,12 @@ tables.insert(*id, Linked { writer, referrers });
                 Some([on_update, on_delete]) => Some(if gone.new.is_some() { on_update } else { on_delete }),
                 None => self.tables.get(&referrer.child.id).map(|child| &child.writer),
             };
+            let triggered = writer.filter(|writer| writer.triggers.is_some());
+            if let Some(writer) = triggered {
+                Box::pin(writer.before_statement(cx, events, &[gone.event()])).await?;
+                // The search must see any referencing rows that the triggers wrote.
+                cx.txn.step();
+            }
             let mut rows = Referring::open(cx.eval, gone);
             while let Some(batch) = rows.next(cx, now).await? {
                 for row in batch {
@@ -760,6 +768,9 @@ tables.insert(*id, Linked { writer, referrers });
                     change(cx, writer, gone, &row, &mut state).await?;
                     events.append(&mut state.events, cx)?;
                 }
+            }
+            if let Some(writer) = triggered {
+                writer.queue_after_statement(events, &[gone.event()]);
             }
             cx.txn.step();
         }
@@ -865,6 +876,14 @@ impl Gone<'_> {
         if self.new.is_some() { self.referrer.key.on_update } else { self.referrer.key.on_delete }
     }
 
+    /// Returns the trigger event that the action causes on the referencing table.
+    fn event(&self) -> Event {
+        match (&self.new, self.action()) {
+            (None, ReferentialAction::Cascade) => Event::Delete,
+            _ => Event::Update,
+        }
+    }
+
     fn restricts(&self) -> bool {
         self.action() == ReferentialAction::Restrict
     }
@@ -872,8 +891,7 @@ impl Gone<'_> {
     /// Fails where a row that refers to it would be updated past the rules of its table.
     fn check_rules(&self) -> Result<()> {
         let child = &self.referrer.child;
-        let updates = self.new.is_some() || self.action() != ReferentialAction::Cascade;
-        if updates && child.rules.iter().any(|rule| rule.event == RuleEvent::Update) {
+        if self.event() == Event::Update && child.rules.iter().any(|rule| rule.event == RuleEvent::Update) {
             let what = format!("a foreign key's update of \"{}\", which has rules for that,", child.name);
             return Err(SqlError::unsupported(what));
         }

@@ -4,6 +4,7 @@
 //! the statement is through, behind what foreign keys have done. Tables without triggers have none of this.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -68,6 +69,17 @@ impl Note for Changed {
     fn from_parts(wakes: Wakes, [old, new]: [Option<Datum>; 2]) -> Changed {
         Changed { wakes, old, new }
     }
+}
+
+/// The statement-level triggers of one statement, including its WITH queries and foreign key
+/// actions. As in PostgreSQL, they fire once per table and event: BEFORE triggers precede the first
+/// operation, and AFTER triggers follow the row triggers of the last.
+#[derive(Debug, Default)]
+pub struct StatementTriggers {
+    /// Tables and events whose BEFORE triggers have fired.
+    started: Vec<(Oid, Event)>,
+    /// AFTER triggers in firing order, each with the number of row events that precede it.
+    queued: Vec<(Arc<Triggers>, Event, u64)>,
 }
 
 /// The tables of REFERENCING with their rows.
@@ -246,13 +258,13 @@ impl Triggers {
     }
 }
 
-/// Runs the triggers of rows that a statement has changed.
-async fn run_after(cx: &mut Context<'_>, changed: &Notes<Changed>) -> Result<()> {
-    // By trigger: those with such tables are for one event.
-    let mut made: BTreeMap<Oid, TransitionTables> = BTreeMap::new();
-    let mut next = 0;
+/// Fires the AFTER ROW triggers of the events in `range`. `made` caches transition tables by
+/// trigger; a trigger that has them is defined for a single event.
+async fn run_after(cx: &mut Context<'_>, changed: &Notes<Changed>, range: Range<u64>, made: &mut BTreeMap<Oid, TransitionTables>) -> Result<()> {
+    let mut next = range.start;
     loop {
-        let notes = changed.read(next)?;
+        let mut notes = changed.read(next)?;
+        notes.truncate((range.end - next) as usize);
         if notes.is_empty() {
             return Ok(());
         }
@@ -279,19 +291,16 @@ async fn run_after(cx: &mut Context<'_>, changed: &Notes<Changed>) -> Result<()>
     }
 }
 
-/// Runs what comes after a statement, whose `parts` have changed rows, also by way of foreign keys.
-pub async fn after_statement(
-    cx: &mut Context<'_>,
-    parts: &[(Arc<Triggers>, &'static [Event])],
-    changed: &Notes<Changed>,
-) -> Result<()> {
-    run_after(cx, changed).await?;
-    for (triggers, events) in parts {
-        for event in events.iter().rev() {
-            triggers.around(cx, TriggerTiming::After, *event, changed).await?;
-        }
+/// Fires and removes all queued AFTER triggers. Foreign key actions must have finished.
+pub async fn after_statement(cx: &mut Context<'_>, events: &mut Events) -> Result<()> {
+    let changed = std::mem::take(&mut events.changed);
+    let (mut tables, mut next) = (BTreeMap::new(), 0);
+    for (triggers, event, rows) in std::mem::take(&mut events.statements).queued {
+        run_after(cx, &changed, next..rows, &mut tables).await?;
+        next = rows;
+        triggers.around(cx, TriggerTiming::After, event, &changed).await?;
     }
-    Ok(())
+    run_after(cx, &changed, next..changed.len(), &mut tables).await
 }
 
 /// The error for a row that a statement is about to change, and that what it has run has changed already.
@@ -318,13 +327,25 @@ pub async fn check_unmodified(
 }
 
 impl TableWriter {
-    /// Runs what comes before a statement.
-    pub async fn before_statement(&self, cx: &mut Context<'_>, events: &[Event]) -> Result<()> {
+    /// Fires the BEFORE STATEMENT triggers for `kinds`, unless this statement already has.
+    pub async fn before_statement(&self, cx: &mut Context<'_>, events: &mut Events, kinds: &[Event]) -> Result<()> {
         let Some(triggers) = &self.triggers else { return Ok(()) };
-        for event in events {
-            triggers.around(cx, TriggerTiming::Before, *event, &Notes::default()).await?;
+        for event in kinds {
+            let key = (self.table.id, *event);
+            if !events.statements.started.contains(&key) {
+                events.statements.started.push(key);
+                triggers.around(cx, TriggerTiming::Before, *event, &Notes::default()).await?;
+            }
         }
         Ok(())
+    }
+
+    /// Queues the AFTER STATEMENT triggers for `kinds`, replacing earlier entries for this table.
+    pub fn queue_after_statement(&self, events: &mut Events, kinds: &[Event]) {
+        let Some(triggers) = &self.triggers else { return };
+        let (queued, rows) = (&mut events.statements.queued, events.changed.len());
+        queued.retain(|(other, event, _)| other.table.id != self.table.id || !kinds.contains(event));
+        queued.extend(kinds.iter().rev().map(|event| (triggers.clone(), *event, rows)));
     }
 
     /// Runs what comes before a row is inserted, and may change it; false: it is not.

@@ -116,8 +116,6 @@ pub struct WriteState {
     pub accounted: usize,
     /// What foreign keys and triggers have to look at, once the statement is through.
     pub events: Events,
-    /// Parts that are through, by the triggers of their tables and what those take them for.
-    pub parts: Vec<(Arc<Triggers>, &'static [Event])>,
     key: Vec<u8>,
     entry: Vec<u8>,
     old_entry: Vec<u8>,
@@ -136,7 +134,7 @@ impl WriteState {
 
     /// A part of the statement has changed all its rows, which triggers take for `events`.
     pub fn part_is_through(&mut self, writer: &TableWriter, events: &'static [Event]) {
-        self.parts.extend(writer.triggers.iter().map(|triggers| (triggers.clone(), events)));
+        writer.queue_after_statement(&mut self.events, events);
     }
 
     /// Sees to what comes when all rows are changed: foreign keys, then triggers.
@@ -144,8 +142,7 @@ impl WriteState {
         if let Some(links) = links {
             links.settle(cx, &mut self.events).await?;
         }
-        let changed = std::mem::take(&mut self.events.changed);
-        after_statement(cx, &std::mem::take(&mut self.parts), &changed).await
+        after_statement(cx, &mut self.events).await
     }
 
     /// Marks a row as changed by this statement; false when it was already.
