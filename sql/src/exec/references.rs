@@ -53,6 +53,8 @@ const ORDERED: usize = 1 << 16;
 #[derive(Debug, Default)]
 pub struct Events {
     references: Vec<Refers>,
+    /// How many of `references` come from WITH operations that ended before any key was removed.
+    before_departures: usize,
     departures: Notes<Departure>,
     keyed: Notes<Keyed>,
     /// References that were looked at, and found missing, while the statement ran.
@@ -191,6 +193,13 @@ impl Events {
         all
     }
 
+    /// Marks the end of one of several write operations in a statement.
+    pub fn end_operation(&mut self) {
+        if self.departures.is_empty() {
+            self.before_departures = self.references.len();
+        }
+    }
+
     fn is_empty(&self) -> bool {
         self.references.is_empty() && self.departures.is_empty() && self.keyed.is_empty()
     }
@@ -280,6 +289,13 @@ pub fn existence_lock(key: &[u8]) -> Bytes {
 
 fn positions(table: &TableDesc, columns: &[i16]) -> Vec<usize> {
     columns.iter().filter_map(|attnum| table.position_of(*attnum)).collect()
+}
+
+/// Tests whether two values are equal and also print alike. ON UPDATE actions run for changes
+/// between equal keys, such as from 1.0 to 1.00 or in the case of a `citext`.
+fn is_identical(a: &Datum, b: &Datum, kind: TypeKind) -> bool {
+    let text = |value| text_of(value, kind.into(), &TextContext::default());
+    is_equal(a, b, kind) && (key::is_exact(kind) || text(a) == text(b))
 }
 
 /// The key of a row in a unique index; `None`: it has a NULL there.
@@ -373,7 +389,7 @@ impl Relations {
     pub fn went(&self, table: &TableDesc, events: &mut Events, old: &[Datum], new: Option<&[Datum]>) {
         let is_same = |new: &[Datum]| {
             let kind = |column: usize| table.columns[column].ty.kind;
-            self.referenced.iter().all(|at| is_equal(&old[*at], &new[*at], kind(*at)))
+            self.referenced.iter().all(|at| is_identical(&old[*at], &new[*at], kind(*at)))
         };
         if self.referenced.is_empty() || new.is_some_and(is_same) {
             return;
@@ -387,6 +403,7 @@ impl Relations {
     /// Looks at references that have become many, though the statement goes on: those to what exists are done with, the
     /// others may be to rows that are still to come.
     pub async fn settle_some(&self, txn: &mut Txn, events: &mut Events) -> Result<()> {
+        events.missing = events.missing.max(events.before_departures);
         if events.references.len() < events.missing + MANY {
             return Ok(());
         }
@@ -648,6 +665,12 @@ tables.insert(*id, Linked { writer, referrers });
     async fn settle_all(&self, cx: &mut Context<'_>, events: &mut Events) -> Result<()> {
         // Behind its writes.
         cx.txn.step();
+        if events.before_departures > 0 && !events.departures.is_empty() {
+            // PostgreSQL handles events in order: a new row whose parent a later operation deletes
+            // violates the constraint, instead of being removed by the cascade.
+            let earlier = events.references.drain(..std::mem::take(&mut events.before_departures)).collect();
+            Box::pin(self.check_references(cx, earlier)).await?;
+        }
         let is_looked_at_last = |gone: &Gone<'_>| {
             matches!(gone.action(), ReferentialAction::NoAction | ReferentialAction::SetDefault)
         };
@@ -711,7 +734,11 @@ tables.insert(*id, Linked { writer, referrers });
             }
             let index = &linked.writer.layout.indexes[referrer.index];
             let Some(key) = unique_key(index, &old) else { continue };
-            if new.as_ref().is_some_and(|new| unique_key(index, new).as_ref() == Some(&key)) {
+            let is_unchanged = |new: &Vec<Datum>| {
+                let is_same = if referrer.key.on_update == ReferentialAction::NoAction { is_equal } else { is_identical };
+                referrer.columns.iter().all(|at| is_same(&old[*at], &new[*at], linked.writer.kind(*at)))
+            };
+            if new.as_ref().is_some_and(is_unchanged) {
                 continue;
             }
             let (departure, old, new) = (departure.clone(), old.clone(), new.clone());
