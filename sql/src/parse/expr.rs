@@ -453,6 +453,7 @@ impl Parser<'_> {
         match self.token.kind {
             Kind::Integer => self.literal(Literal::Integer(self.text().to_owned())),
             Kind::Numeric => self.literal(Literal::Numeric(self.text().to_owned())),
+            Kind::String if self.text().starts_with(['n', 'N']) => self.national_literal(),
             Kind::String | Kind::EscapeString | Kind::UnicodeString | Kind::DollarString => {
                 let text = self.string()?;
                 self.node(position, ExprKind::Literal(Literal::String(text)))
@@ -634,12 +635,21 @@ impl Parser<'_> {
             ty.modifiers = self.interval_fields()?;
         }
         ty.position = position;
-        if ty.name == "bit" && !self.sql[..string].trim_end().ends_with(')') {
+        if matches!(ty.name.as_str(), "bit" | "bpchar") && !self.sql[..string].trim_end().ends_with(')') {
             // A literal of no length has that of its text.
             ty.modifiers.clear();
         }
         let operand = Box::new(self.node(string, ExprKind::Literal(Literal::String(text)))?);
         Ok(Some(self.node(position, ExprKind::Cast { operand, ty })?))
+    }
+
+    /// Parses `N'text'`, a constant of type `character` without a length limit.
+    fn national_literal(&mut self) -> Result<Expr> {
+        let position = self.token.start;
+        let text = self.string()?;
+        let operand = Box::new(self.node(position + 1, ExprKind::Literal(Literal::String(text)))?);
+        let ty = crate::ast::TypeName { schema: None, name: "bpchar".into(), modifiers: Vec::new(), array: false, position };
+        self.node(position, ExprKind::Cast { operand, ty })
     }
 
     fn array(&mut self, position: usize) -> Result<Expr> {

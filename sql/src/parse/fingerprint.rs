@@ -235,6 +235,8 @@ impl<'a> Scanner<'a> {
     /// Whether the current token is a constant that may be taken out.
     fn is_constant(&self) -> Option<bool> {
         match self.token.kind {
+            // N'text' has a type, which a parameter would lose.
+            Kind::String if self.sql[self.token.start..].starts_with(['n', 'N']) => Some(false),
             Kind::Integer | Kind::String | Kind::EscapeString | Kind::UnicodeString | Kind::DollarString => {
                 self.is_operand()
             }
