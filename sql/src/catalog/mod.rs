@@ -397,6 +397,23 @@ impl TableDesc {
         self.columns.iter().position(|column| column.attnum == attnum)
     }
 
+    /// Converts a stored attribute number to the one that clients see. A hidden row id uses up a
+    /// stored number, even after a primary key replaces it; clients count only live and dropped
+    /// user columns. Numbers below 1, and those of objects without rows, are returned unchanged.
+    pub fn client_attnum(&self, attnum: i16) -> i16 {
+        if attnum < 1 || !self.has_rows() {
+            return attnum;
+        }
+        let live = self.columns.iter().filter(|column| !column.hidden).map(|column| column.attnum);
+        let dropped = self.dropped.iter().map(|column| column.attnum);
+        live.chain(dropped).filter(|other| *other <= attnum).count() as i16
+    }
+
+    /// Finds a live column by its [`client_attnum`](TableDesc::client_attnum).
+    pub fn column_by_client_attnum(&self, number: i16) -> Option<&ColumnDesc> {
+        self.columns.iter().find(|column| !column.hidden && self.client_attnum(column.attnum) == number)
+    }
+
     /// The position of the unique index over just these columns, given by attribute number in any order.
     pub fn unique_index_over(&self, columns: &[i16]) -> Option<usize> {
         let is_over = |index: &IndexDesc| {

@@ -150,7 +150,11 @@ fn on_column(
         return has_rights(c, role, (table, Part::Whole), wanted);
     };
     let attnum = match column {
-        Datum::Int2(number) => Some(*number),
+        Datum::Int2(number) if *number < 0 || found.columns.is_empty() => Some(*number),
+        Datum::Int2(number) => match found.column_by_client_attnum(*number) {
+            Some(column) => Some(column.attnum),
+            None => return Ok(Datum::Null),
+        },
         name => found.columns.iter().find(|c| c.name == text(name)).map(|c| c.attnum),
     };
     let attnum = attnum.ok_or_else(|| {

@@ -273,7 +273,7 @@ pub fn plan(
             Bound::Query(kind, plan) => (kind, plan),
             Bound::Utility(utility) => return Ok(Planned::Utility(Box::new(utility))),
         };
-        finish(binder, kind, plan, settings, plain::is_plain_query(statement))
+        finish(binder, catalog, kind, plan, settings, plain::is_plain_query(statement))
     })
 }
 
@@ -285,7 +285,7 @@ pub fn plan_view(
 ) -> Result<Arc<QueryPlan>> {
     let mut binder = Binder::new(catalog, settings, &[]);
     let plan = binder.view_alone(view)?;
-    match finish(binder, QueryKind::Select, plan, settings, false)? {
+    match finish(binder, catalog, QueryKind::Select, plan, settings, false)? {
         Planned::Query(plan) => Ok(plan),
         Planned::Utility(_) => unreachable!("it is a query"),
     }
@@ -293,6 +293,7 @@ pub fn plan_view(
 
 fn finish(
     mut binder: Binder<'_>,
+    catalog: &dyn CatalogReader,
     kind: QueryKind,
     plan: logical::Plan,
     settings: &PlanSettings,
@@ -333,10 +334,15 @@ fn finish(
     }
     let direct = direct(&root).filter(|_| as_of.is_none());
     let hidden: usize = places.iter().map(|place| place.columns).sum();
+    let mut columns = root.schema[..root.schema.len() - hidden].to_vec();
+    for OutputColumn { source: (table, attnum), .. } in &mut columns {
+        // Drivers look up the numbers of RowDescription in pg_attribute.
+        *attnum = catalog.relation(*table).map_or(*attnum, |table| table.client_attnum(*attnum));
+    }
     Ok(Planned::Query(Arc::new(QueryPlan {
         kind,
         returns_rows: returns_rows && (kind == QueryKind::Select || !root.schema.is_empty()),
-        columns: root.schema[..root.schema.len() - hidden].to_vec(),
+        columns,
         root,
         parameter_types,
         slots,

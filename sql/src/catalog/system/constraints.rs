@@ -53,7 +53,7 @@ pub fn of(table: &TableDesc) -> Vec<Constraint<'_>> {
         kind: Kind::Check(Some(check)),
     });
     let not_null = table.columns.iter().filter(|c| c.not_null && !c.hidden).map(|column| Constraint {
-        name: format!("{}_{}_{}_not_null", table.schema, table.id, column.attnum),
+        name: format!("{}_{}_{}_not_null", table.schema, table.id, table.client_attnum(column.attnum)),
         columns: vec![column.attnum],
         kind: Kind::Check(None),
     });

@@ -69,7 +69,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                     .map(|text| definition::expression(source, text, columns, false).text),
             };
             let is_updatable = updatable.get(position) == Some(&true);
-            rows.push(row(&names, position, column, is_updatable, sequence(column).as_ref()));
+            rows.push(row(&names, column, is_updatable, sequence(column).as_ref()));
         }
     }
     rows
@@ -77,7 +77,6 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 
 fn row(
     names: &Names<'_>,
-    position: usize,
     column: &RelationColumn,
     updatable: bool,
     identity: Option<&SequenceDesc>,
@@ -90,7 +89,7 @@ fn row(
         ("table_schema", name(names.schema)),
         ("table_name", name(names.relation)),
         ("column_name", name(&column.name)),
-        ("ordinal_position", int4(position as i32 + 1)),
+        ("ordinal_position", int4(column.ordinal.into())),
         ("column_default", shown(default.filter(|_| !column.is_generated))),
         ("is_nullable", text(if column.not_null { "NO" } else { "YES" })),
         ("data_type", text(&data_type(ty.kind))),
@@ -100,7 +99,7 @@ fn row(
         ("udt_catalog", name(names.database)),
         ("udt_schema", name(names.udt_schema)),
         ("udt_name", name(names.udt_name)),
-        ("dtd_identifier", name(&(position + 1).to_string())),
+        ("dtd_identifier", name(&column.ordinal.to_string())),
         ("is_self_referencing", text("NO")),
         ("is_identity", yes_or_no(identity.is_some())),
         (

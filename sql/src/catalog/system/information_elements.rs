@@ -44,7 +44,7 @@ fn all(source: &dyn CatalogSource) -> Vec<Typed> {
         let (schema, name) = (relation.schema(), relation.name());
         all.extend(relation.columns().into_iter().filter(may).map(|column| {
             let kind = Some(column.ty.kind).filter(|_| column.domain.is_none());
-            Typed { schema, name: name.to_owned(), class, number: column.number.into(), kind }
+            Typed { schema, name: name.to_owned(), class, number: column.ordinal.into(), kind }
         }));
     }
     for ty in source.types() {

@@ -27,7 +27,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         VIEW.row(&[
             ("oid", oid(id)),
             ("adrelid", oid(table.id)),
-            ("adnum", Datum::Int2(attnum)),
+            ("adnum", Datum::Int2(table.client_attnum(attnum))),
             ("adbin", text(&default)),
         ])
     };

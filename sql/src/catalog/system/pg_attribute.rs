@@ -21,10 +21,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         };
         let mut next = 1;
         for column in relation.columns() {
-            rows.extend((next..column.number).map(|number| dropped(relation.oid(), number)));
+            rows.extend((next..column.ordinal).map(|number| dropped(relation.oid(), number)));
             rows.push(row(relation.oid(), &column, grants(&column)));
-            next = next.max(column.number + 1);
+            next = next.max(column.ordinal + 1);
         }
+ rows.extend((next..=relation.attribute_count()).map(|number| dropped(relation.oid(), number)));
     }
     rows
 }
@@ -65,7 +66,7 @@ fn row(relation: u32, column: &RelationColumn, grants: Datum) -> Row {
         ("atttypid", oid(column.domain.unwrap_or(column.ty.oid()))),
         ("attstattarget", int4(column.storage.statistics.unwrap_or(-1))),
         ("attlen", Datum::Int2(info.length)),
-        ("attnum", Datum::Int2(column.number)),
+        ("attnum", Datum::Int2(column.ordinal)),
         ("attndims", int4(i32::from(column.ty.kind.is_array()))),
         ("attcacheoff", int4(-1)),
         ("atttypmod", int4(if column.domain.is_some() { -1 } else { column.ty.modifier })),

@@ -158,7 +158,7 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: 
         ("relisshared", flag(false)),
         ("relpersistence", letter(if relation.schema() == TEMPORARY { b't' } else { b'p' })),
         ("relkind", letter(kind)),
-        ("relnatts", Datum::Int2(relation.columns().last().map_or(0, |column| column.number))),
+        ("relnatts", Datum::Int2(relation.attribute_count())),
         ("relchecks", int2(checks)),
         ("relhasrules", flag(matches!(kind, b'v' | b'm'))),
         ("relhastriggers", flag(has_triggers)),

@@ -36,14 +36,14 @@ fn row(
         ("conislocal", flag(true)),
         ("coninhcount", int4(0)),
         ("connoinherit", flag(true)),
-        ("conkey", numbers(columns)),
+        ("conkey", numbers(table, columns)),
     ];
     cells.extend_from_slice(more);
     VIEW.row(&cells)
 }
 
-fn numbers(columns: &[i16]) -> Datum {
-    Datum::array(Int2, columns.iter().map(|attnum| Datum::Int2(*attnum)).collect())
+fn numbers(table: &TableDesc, columns: &[i16]) -> Datum {
+    Datum::array(Int2, columns.iter().map(|attnum| Datum::Int2(table.client_attnum(*attnum))).collect())
 }
 
 fn action(action: ReferentialAction) -> Datum {
@@ -104,10 +104,10 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("confupdtype", action(key.on_update)),
                 ("confdeltype", action(key.on_delete)),
                 ("confmatchtype", letter(if key.full { b'f' } else { b's' })),
-                ("confkey", numbers(&key.referenced)),
+                ("confkey", source.relation(key.table).map_or(Datum::Null, |parent| numbers(&parent, &key.referenced))),
             ];
             if !key.set_columns.is_empty() {
-                more.push(("confdelsetcols", numbers(&key.set_columns)));
+                more.push(("confdelsetcols", numbers(&table, &key.set_columns)));
             }
             rows.push(row(&table, key.id, &key.name, b'f', &key.columns, &more));
         }

@@ -254,5 +254,18 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         let extension = super::extension_of(source, info.kind)?;
         Some(depends((TYPE_CATALOG, info.kind.oid()), (EXTENSIONS, extension.id), 0, b'e'))
     }));
+    rows.iter_mut().for_each(|row| use_client_attnums(source, row));
     rows
+}
+
+/// Converts the stored attribute numbers in both (class, object, column) triples of a row.
+fn use_client_attnums(source: &dyn CatalogSource, row: &mut Row) {
+    for address in row.chunks_exact_mut(3) {
+        if let [Datum::Oid(RELATIONS), Datum::Oid(id), Datum::Int4(attnum)] = address
+            && *attnum > 0
+            && let Some(table) = source.relation(*id)
+        {
+            *attnum = table.client_attnum(*attnum as i16).into();
+        }
+    }
 }

@@ -69,7 +69,7 @@ fn described(source: &dyn CatalogSource) -> Vec<Described> {
         for (part, text) in &object.comments {
             let (id, class, column) = match part {
                 Part::Whole => (object.id, class, 0),
-                Part::Column(attnum) => (object.id, 1259, i32::from(*attnum)),
+                Part::Column(attnum) => (object.id, 1259, i32::from(object.client_attnum(*attnum))),
                 Part::Index(id) => (*id, 1259, 0),
                 Part::Constraint(place) if object.domain().is_some() => {
                     (domain_constraint_oid(object.id, *place as usize - 1), 2606, 0)

@@ -15,7 +15,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let vector = |kind, items| Datum::array(kind, items);
             let option =
                 |c: &IndexColumn| Datum::Int2(i16::from(c.descending) | i16::from(c.nulls_first) << 1);
-            let number = |at: usize| Datum::Int2(table.columns[at].attnum);
+            let number = |at: usize| Datum::Int2(table.client_attnum(table.columns[at].attnum));
             let parts = index.columns.iter().map(|part| part.column().map_or(Datum::Int2(0), number));
             let parts = parts.chain(index.included.iter().map(|at| number(*at)));
             let order = |part: &IndexColumn| collation_of(part.collation.as_deref(), part.ty(&table).kind);

@@ -26,7 +26,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         let class = class_of(object.kind);
         all.insert((database, class, object.id, 0, object.owner, b'o'));
         for (part, list) in &object.grants {
-            let column = if let Part::Column(attnum) = part { *attnum } else { 0 };
+            let column = if let Part::Column(attnum) = part { object.client_attnum(*attnum) } else { 0 };
             let others =
                 list.iter().flat_map(|granted| [granted.to, granted.by]).filter(|role| *role != object.owner);
             all.extend(others.map(|role| (database, class, object.id, column, role, b'a')));

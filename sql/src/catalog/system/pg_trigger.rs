@@ -31,7 +31,7 @@ fn kind(trigger: &TriggerDesc) -> i16 {
 }
 
 fn row(table: &TableDesc, trigger: &TriggerDesc) -> Row {
-    let columns = trigger.columns.iter().map(|attnum| Datum::Int2(*attnum)).collect();
+    let columns = trigger.columns.iter().map(|attnum| Datum::Int2(table.client_attnum(*attnum))).collect();
     let arguments: Vec<u8> = trigger.arguments.iter().flat_map(|arg| arg.bytes().chain([0])).collect();
     let mut row = VIEW.row(&[
         ("oid", oid(trigger.id)),

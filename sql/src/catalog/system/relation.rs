@@ -29,7 +29,10 @@ pub enum Relation {
 /// A column of a relation.
 pub(super) struct RelationColumn {
     pub name: String,
+    /// Stored attribute number, which privileges and dependencies refer to.
     pub number: i16,
+    /// Attribute number that clients see.
+    pub ordinal: i16,
     pub ty: Type,
     pub domain: Option<Oid>,
     pub not_null: bool,
@@ -89,11 +92,19 @@ impl Relation {
         }
     }
 
+    /// Returns the number of columns that clients see, including dropped ones.
+    pub(super) fn attribute_count(&self) -> i16 {
+        match self {
+            Relation::Table(table) => table.client_attnum(table.next_attnum - 1),
+            _ => self.columns().len() as i16,
+        }
+    }
+
     /// Its columns, without hidden ones.
     pub(super) fn columns(&self) -> Vec<RelationColumn> {
         let plain = |name: &str, number: usize, ty: Type| RelationColumn {
             name: name.to_owned(),
-            number: number as i16,
+            number: number as i16, ordinal: number as i16,
             ty,
             domain: None,
             not_null: false,
@@ -112,7 +123,7 @@ impl Relation {
                 .map(|c| (c, c.shown_default().map(str::to_owned)))
                 .map(|(c, default)| RelationColumn {
                     name: c.name.clone(),
-                    number: c.attnum,
+                    number: c.attnum, ordinal: t.client_attnum(c.attnum),
                     ty: c.ty,
                     domain: c.domain,
                     not_null: c.not_null,
