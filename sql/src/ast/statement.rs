@@ -636,6 +636,8 @@ pub struct IndexItem {
 pub struct CreateSequence {
     /// Name.
     pub name: ObjectName,
+    /// UNLOGGED.
+    pub unlogged: bool,
     /// TEMPORARY.
     pub temporary: bool,
     /// IF NOT EXISTS.
@@ -660,6 +662,7 @@ pub struct AlterSequence {
 #[allow(missing_docs)]
 pub enum SequenceChange {
     Options(Box<SequenceOptions>),
+    SetUnlogged(bool),
     RenameTo(Ident),
     OwnerTo(RoleName),
     SetSchema(Ident),
@@ -857,8 +860,8 @@ pub enum AlterAction {
     ClusterOn(Option<Ident>),
     /// CLUSTER, by an index or by the one that was named before.
     Cluster(Option<Ident>),
-    /// SET UNLOGGED.
-    SetUnlogged,
+    /// SET UNLOGGED (true) or SET LOGGED (false).
+    SetUnlogged(bool),
     SwitchTriggers(SwitchTriggers),
     RowSecurity(RowSecurity),
     ReplicaIdentity(ReplicaIdentity),

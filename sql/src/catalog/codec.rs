@@ -112,6 +112,8 @@ struct StoredTable {
     key_names: Vec<StoredKeyName>,
     #[prost(bool, tag = "64")]
     is_leaving: bool,
+    #[prost(bool, tag = "137")]
+    unlogged: bool,
     /// Format 4, as the next two: who does not know of them would show what they hide.
     #[prost(message, repeated, tag = "70")]
     policies: Vec<StoredPolicy>,
@@ -664,7 +666,7 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
             .iter()
             .map(|(&(key, partition), name)| StoredKeyName { key, partition, name: name.clone() })
             .collect(),
-        is_leaving: table.is_leaving,
+        is_leaving: table.is_leaving, unlogged: table.unlogged,
         parents: table.parents.clone(),
         partitioned: table.partitioned.as_ref().map(|key| encode_key(key, table)),
         bound: table.bound.as_ref().map(encode_bound).transpose()?,
@@ -1312,7 +1314,7 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
             })
             .collect::<Result<_>>()?,
         key_names: stored.key_names.into_iter().map(|own| ((own.key, own.partition), own.name)).collect(),
-        is_leaving: stored.is_leaving,
+        is_leaving: stored.is_leaving, unlogged: stored.unlogged,
         takes_temporary: false,
         parents: stored.parents,
         partitioned,

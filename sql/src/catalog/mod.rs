@@ -286,7 +286,9 @@ pub struct TableDesc {
     pub planner_stats: PlannerStats,
     /// Storage parameters, which are only shown: `fillfactor=70`.
     pub options: Vec<String>,
-    /// REPLICA IDENTITY, likewise.
+    /// UNLOGGED. It shows in the catalog and restricts foreign keys; the data stays durable.
+    pub unlogged: bool,
+    /// REPLICA IDENTITY, which is only shown.
     pub replica_identity: ReplicaIdentity,
     /// Columns dropped: stored rows still hold them, so decoding must know their types.
     pub dropped: Vec<DroppedColumn>,

@@ -57,7 +57,7 @@ fn pass(action: &AlterAction) -> Pass {
         | A::ResetOptions(_)
         | A::ClusterOn(_)
         | A::Cluster(_)
-        | A::SetUnlogged
+        | A::SetUnlogged(_)
         | A::SwitchTriggers(_)
         | A::RowSecurity(_)
         | A::ReplicaIdentity(_)
@@ -252,10 +252,7 @@ impl Ddl<'_> {
             }
             AlterAction::ClusterOn(index) => self.cluster_on(&table, index.as_ref()).await,
             AlterAction::Cluster(index) => Box::pin(self.cluster(&table, index.as_ref())).await,
-            AlterAction::SetUnlogged => {
-                self.notice_logged(&table.name);
-                Ok(())
-            }
+            AlterAction::SetUnlogged(unlogged) => self.set_unlogged(&table, *unlogged).await,
             AlterAction::SwitchTriggers(switch) => self.switch_triggers(&table, switch, only).await,
             AlterAction::RowSecurity(change) => self.set_row_security(&table, *change).await,
             AlterAction::ReplicaIdentity(identity) => self.set_replica_identity(&table, identity).await,
@@ -285,6 +282,7 @@ impl Ddl<'_> {
         self.find(&alter.name).filter(|found| found.kind == RelationKind::Sequence)?;
         match alter.actions.as_slice() {
             [AlterAction::RenameTable(to)] => Some(SequenceChange::RenameTo(to.clone())),
+            [AlterAction::SetUnlogged(unlogged)] => Some(SequenceChange::SetUnlogged(*unlogged)),
             [AlterAction::OwnerTo(role)] => Some(SequenceChange::OwnerTo(role.clone())),
             [AlterAction::SetSchema(schema)] => Some(SequenceChange::SetSchema(schema.clone())),
             _ => None,

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::persistence::check_reference;
 use super::Ddl;
 use super::constraint::{Rows, no_constraint};
 use crate::ast::{ForeignKey, Ident, ReferentialAction};
@@ -54,11 +55,7 @@ impl Ddl<'_> {
             let message = format!("referenced relation \"{}\" is not a table", parent.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
         }
-        if parent.is_temporary() != table.is_temporary() {
-            let kind = if table.is_temporary() { "temporary" } else { "permanent" };
-            let message = format!("constraints on {kind} tables may reference only {kind} tables");
-            return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
-        }
+        check_reference(table, &parent)?;
         let mut needs = Needs::default();
         needs.add(0, parent.schema, Rights::USAGE);
         needs.add(0, parent.id, Rights::REFERENCES);
@@ -77,6 +74,8 @@ impl Ddl<'_> {
             }
         }
         needs.check(&self.catalog(), self.acting.current.id)?;
+        // SET UNLOGGED may have committed during the lock wait.
+        check_reference(table, &parent)?;
         let key = self.describe_key(table, columns, &parent, new).await?;
         let mut changed = (**table).clone();
         changed.foreign_keys.push(key);

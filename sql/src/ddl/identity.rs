@@ -40,7 +40,7 @@ impl Ddl<'_> {
         let id = self.node.new_oid().await?;
         let mut sequence = described(None, Some(ty), options, id)?;
         sequence.owned_by = Some((table.id, attnum));
-        self.put_sequence(id, schema, &name, sequence).await
+        self.put_sequence(id, schema, &name, sequence, table.unlogged).await
     }
 
     /// The table with an identity column that takes its values from a sequence, and the column's position.

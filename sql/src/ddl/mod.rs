@@ -32,6 +32,7 @@ mod large_object;
 pub mod online;
 mod operator;
 mod partition;
+mod persistence;
 mod policy;
 mod rewrite;
 mod role;

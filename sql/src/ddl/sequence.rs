@@ -29,7 +29,7 @@ impl Ddl<'_> {
         if let Some(owner) = &new.options.owned_by {
             sequence.owned_by = self.owner(owner.as_ref(), schema, self.acting.current.id).await?;
         }
-        self.put_sequence(id, schema, name, sequence).await?;
+        self.put_sequence(id, schema, name, sequence, new.unlogged).await?;
         Ok(())
     }
 
@@ -40,13 +40,14 @@ impl Ddl<'_> {
         schema: Oid,
         name: &str,
         sequence: SequenceDesc,
+unlogged: bool,
     ) -> Result<Arc<TableDesc>> {
         self.put(TableDesc {
             id,
             schema,
             name: name.to_owned(),
             kind: RelationKind::Sequence,
-            next_attnum: 1,
+unlogged, next_attnum: 1,
             sequence: Some(sequence),
             ..TableDesc::default()
         })
@@ -89,6 +90,7 @@ impl Ddl<'_> {
         let Some(sequence) = &table.sequence else { return Err(not_a("sequence", &table.name)) };
         let options = match &alter.change {
             SequenceChange::Options(options) => &**options,
+            SequenceChange::SetUnlogged(unlogged) => return self.set_unlogged(&table, *unlogged).await,
             SequenceChange::OwnerTo(role) => return self.set_owner(&table, role).await,
             SequenceChange::SetSchema(schema) => return self.set_schema(&table, schema).await,
             SequenceChange::RenameTo(to) => return self.rename_sequence(&table, &to.name).await,

@@ -28,12 +28,6 @@ pub(super) const TYPE_OF_TABLE: &str = "A relation has an associated type of the
 const MAX_COLUMNS: usize = 1600;
 
 impl Ddl<'_> {
-    /// Says that a table is as durable as any.
-    pub(super) fn notice_logged(&mut self, name: &str) {
-        let message = format!("table \"{name}\" is logged: Cairn has no unlogged tables");
-        self.notice(SqlState::SUCCESS, message);
-    }
-
     /// CREATE TABLE; `None`: it exists and IF NOT EXISTS was said.
     pub async fn create_table(&mut self, new: &NewTable) -> Result<Option<Arc<TableDesc>>> {
         let Some(written) = &new.written else { return self.make_table(new).await };
@@ -63,16 +57,13 @@ impl Ddl<'_> {
             return Err(type_exists(name).hint(TYPE_OF_TABLE));
         }
         check_count(new.columns.len())?;
-        if new.unlogged {
-            self.notice_logged(name);
-        }
         let id = self.node.new_oid().await?;
         let mut table = TableDesc {
             id,
             schema,
             name: name.clone(),
             options: new.options.clone(),
-            next_attnum: 1,
+unlogged: new.unlogged, next_attnum: 1,
             on_commit: new.on_commit,
             of: new.of,
             parents: new.parents.clone(),

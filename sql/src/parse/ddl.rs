@@ -47,12 +47,7 @@ impl Parser<'_> {
         if self.eat_word("table")? {
             return self.create_table(unlogged, temporary);
         }
-        if unlogged && self.is_word("sequence") {
-            return Err(SqlError::unsupported("an unlogged sequence").at(position));
-        }
-        if temporary && self.eat_word("sequence")? {
-            return self.create_sequence(true);
-        }
+if self.eat_word("sequence")? { return self.create_sequence(unlogged, temporary); }
         if unlogged || temporary {
             return Err(self.unexpected());
         }
@@ -60,9 +55,6 @@ impl Parser<'_> {
             let unique = self.eat_word("unique")?;
             self.advance()?;
             return self.create_index(unique);
-        }
-        if self.eat_word("sequence")? {
-            return self.create_sequence(false);
         }
         if self.eat_word("type")? {
             return self.create_type();
@@ -537,7 +529,7 @@ impl Parser<'_> {
         Ok(IndexItem { order, collation, class })
     }
 
-    fn create_sequence(&mut self, temporary: bool) -> Result<Statement> {
+    fn create_sequence(&mut self, unlogged: bool, temporary: bool) -> Result<Statement> {
         let if_not_exists = self.eat_words(&["if", "not", "exists"])?;
         let name = self.object_name()?;
         let options = self.sequence_options()?;
@@ -545,7 +537,7 @@ impl Parser<'_> {
         if options.restart.is_some() {
             return Err(SqlError::unsupported("RESTART in CREATE SEQUENCE").at(name.position));
         }
-        Ok(Statement::CreateSequence(Box::new(CreateSequence { name, temporary, if_not_exists, options })))
+        Ok(Statement::CreateSequence(Box::new(CreateSequence { name, unlogged, temporary, if_not_exists, options })))
     }
 
     fn alter_sequence(&mut self) -> Result<Statement> {
@@ -558,8 +550,7 @@ impl Parser<'_> {
             SequenceChange::OwnerTo(self.role_name()?)
         } else if self.eat_words(&["set", "schema"])? {
             SequenceChange::SetSchema(self.ident()?)
-        } else if self.is_word("set") {
-            return Err(SqlError::unsupported("ALTER SEQUENCE … SET").at(self.token.start));
+} else if self.eat_words(&["set", "logged"])? { SequenceChange::SetUnlogged(false) } else if self.eat_words(&["set", "unlogged"])? { SequenceChange::SetUnlogged(true)
         } else {
             let options = self.sequence_options()?;
             check_sequence_name(&options)?;
@@ -993,11 +984,10 @@ impl Parser<'_> {
             return Ok(AlterAction::ResetOptions(Vec::new()));
         }
         if self.eat_words(&["set", "logged"])? {
-            // All tables are.
-            return Ok(AlterAction::ResetOptions(Vec::new()));
+            return Ok(AlterAction::SetUnlogged(false));
         }
         if self.eat_words(&["set", "unlogged"])? {
-            return Ok(AlterAction::SetUnlogged);
+            return Ok(AlterAction::SetUnlogged(true));
         }
         if self.eat_words(&["replica", "identity"])? {
             let identity = if self.eat_word("default")? {

@@ -156,7 +156,7 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: 
         ("reltoastrelid", oid(0)),
         ("relhasindex", flag(has_index)),
         ("relisshared", flag(false)),
-        ("relpersistence", letter(if relation.schema() == TEMPORARY { b't' } else { b'p' })),
+        ("relpersistence", letter(persistence(relation))),
         ("relkind", letter(kind)),
         ("relnatts", Datum::Int2(relation.attribute_count())),
         ("relchecks", int2(checks)),
@@ -174,4 +174,12 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: 
         ("relacl", grants),
         ("reloptions", self::options(&options)),
     ])
+}
+
+fn persistence(relation: &Relation) -> u8 {
+    match relation {
+        _ if relation.schema() == TEMPORARY => b't',
+        Relation::Table(t) | Relation::Sequence(t) | Relation::Index(t, _) if t.unlogged => b'u',
+        _ => b'p',
+    }
 }
