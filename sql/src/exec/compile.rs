@@ -22,6 +22,7 @@ use super::nested_loop::{LateralPlan, NestedLoopPlan};
 use super::partitions::ChoicePlan;
 use super::recursive::RecursivePlan;
 use super::references::Links;
+use super::row_order::{Effects, RowByRowPlan};
 use super::scan::ScanPlan;
 use super::set_op::SetOpPlan;
 use super::sieve::Sieve;
@@ -51,7 +52,7 @@ pub fn compile(root: &Node, rules: &Arc<Rules>) -> Result<PlanRef> {
     let links = Links::new(rules)?;
     let is_alone = matches!(root.op, Op::Insert { .. });
     let unread = Vec::new();
-    Compiler { next: 0, drawing: false, wanted: None, unread, is_alone, rules, links }.node(root)
+    Compiler { next: 0, above: Effects::default(), wanted: None, unread, is_alone, rules, links }.node(root)
 }
 
 /// Compiles a subquery that runs by itself.
@@ -59,7 +60,7 @@ pub fn compile_subquery(branch: &Branch<Node>) -> Result<Subquery> {
     let rules = Arc::default();
     let mut compiler = Compiler {
         next: 0,
-        drawing: false,
+        above: Effects::default(),
         wanted: None,
         unread: Vec::new(),
         is_alone: false,
@@ -272,8 +273,8 @@ struct Compiler<'a> {
     next: usize,
     /// The statement is an INSERT, and nothing else reads while it writes.
     is_alone: bool,
-    /// An operator above, which gets each row as soon as it is there, draws from a sequence.
-    drawing: bool,
+    /// Effects of the operators above that process each row as soon as it is produced.
+    above: Effects,
     /// How many rows the one above asks for, where that is known.
     wanted: Option<Wanted>,
     /// Columns of its input that the one above does not look at.
@@ -281,10 +282,22 @@ struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
-    /// The input of an operator that draws from some sequences.
-    fn below_drawing(&mut self, input: &Node, sequences: &[SequenceRef]) -> Result<PlanRef> {
-        self.drawing |= !sequences.is_empty();
+    /// Compiles the input of an operator that has `effects`.
+    fn below(&mut self, input: &Node, effects: Effects) -> Result<PlanRef> {
+        self.above.add(effects);
         self.node(input)
+    }
+
+    /// Compiles the input of a write whose new values have `effects`. Rows are written one at a
+    /// time if RETURNING, or an operator that consumes it, could observe later rows.
+    fn below_write(&mut self, input: &Node, effects: Effects, returning: &Option<Vec<Scalar>>) -> Result<PlanRef> {
+        self.above.add(Effects::of(returning.iter().flatten()));
+        let is_observed = self.above.is_unknown || self.above.conflicts_with(&effects);
+        let mut input = self.below(input, effects)?;
+        if is_observed {
+            input.plan = Arc::new(RowByRowPlan::new(input.plan, None)?);
+        }
+        Ok(input)
     }
 
     fn subquery(&mut self, subplan: &Node, s: &[(usize, Scalar)], kind: &ApplyKind) -> Result<Subquery> {
@@ -304,9 +317,9 @@ impl Compiler<'_> {
         let number = self.next;
         self.next += 1;
         let kinds: Arc<[TypeKind]> = node.schema.iter().map(|c| c.ty.kind).collect();
-        let drawing = self.drawing;
+        let above = self.above.clone();
         let plan = self.operator(node, &kinds)?;
-        self.drawing = drawing;
+        self.above = above;
         Ok(PlanRef { plan, number, kinds })
     }
 
@@ -314,6 +327,7 @@ impl Compiler<'_> {
         let (wanted, mut unread) = (self.wanted.take(), std::mem::take(&mut self.unread));
         Ok(match &node.op {
             Op::Values { rows } => Arc::new(ValuesPlan {
+one_by_one: { let effects = Effects::of(rows.iter().flatten()); effects.is_unknown || effects.conflicts_with(&self.above) },
                 rows: rows.iter().map(Program::compile_all).collect::<Result<_>>()?,
                 kinds: kinds.clone(),
                 sequences: rows
@@ -323,11 +337,13 @@ impl Compiler<'_> {
             }),
             Op::TableScan { table, access, columns, filter, limit } => {
                 let access = AccessPlan::new(access)?;
-                let sieve = Sieve::new(filter.as_ref())?;
+                let is_pure = Effects::of(filter).is_empty();
+let sieve = Sieve::new(filter.as_ref().filter(|_| is_pure))?;
                 if let Some(filter) = filter {
                     filter.for_each_column(&mut |column| unread.retain(|unread| *unread != column));
                 }
-                Arc::new(Arc::new(ScanPlan::new(table, access, (columns, &unread), sieve, *limit)))
+                let scan: Arc<dyn Plan> = Arc::new(Arc::new(ScanPlan::new(table, access, (columns, &unread), sieve, *limit)));
+if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::SystemScan { view, columns, filter } => {
                 Arc::new(Arc::new(SystemScanPlan::new(view, columns, filter.as_ref())?))
@@ -354,16 +370,21 @@ impl Compiler<'_> {
                 let kinds = kinds.clone();
                 Arc::new(Arc::new(FunctionScanPlan { sources, ordinality: *ordinality, kinds }))
             }
+Op::Filter { input, predicate } if !Effects::of([predicate]).is_empty() => {
+let input = Arc::new(self.below(input, Effects::of([predicate]))?);
+Arc::new(RowByRowPlan::new(input, Some(predicate))?)
+}
             Op::Filter { input, predicate } => Arc::new(FilterPlan {
                 input: self.node(input)?,
                 predicate: Arc::new(Program::compile(predicate)?),
             }),
             Op::Project { input, exprs } => {
                 let sequences = sequences(exprs);
-                self.wanted = wanted;
+let effects = Effects::of(exprs);
+self.wanted = wanted;
                 Arc::new(ProjectPlan {
-                    one_by_one: self.drawing && !sequences.is_empty(),
-                    input: self.below_drawing(input, &sequences)?,
+                    one_by_one: effects.conflicts_with(&self.above),
+                    input: self.below(input, effects)?,
                     exprs: Program::compile_all(exprs)?.into(),
                     sequences: sequences.into(),
                 })
@@ -402,12 +423,12 @@ impl Compiler<'_> {
                 Arc::new(Arc::new(ApplyPlan { input, subquery, left, one_by_one, remembers, ty }))
             }
             Op::Conditional { input, subqueries, value } => Arc::new(Arc::new(ConditionalPlan {
-                input: self.node(input)?,
+one_by_one: value.is_volatile() && value.calls_routines() || Effects::of([value]).conflicts_with(&self.above),
+input: self.below(input, Effects::of([value]))?,
                 subqueries: subqueries
                     .iter()
                     .map(|b| self.subquery(&b.subplan, &b.slots, &b.kind))
                     .collect::<Result<_>>()?,
-                one_by_one: value.is_volatile() && value.calls_routines(),
                 value: Program::compile(value)?,
             })),
             Op::LateralJoin { kind, left, right, slots: s, on } => Arc::new(Arc::new(LateralPlan {
@@ -422,7 +443,7 @@ impl Compiler<'_> {
                 let keys = Program::compile_all(keys)?;
                 let (totals, is_sorted) = (totals.clone(), *is_sorted);
                 // Unless they are sorted it takes all rows before it gives one.
-                self.drawing &= is_sorted;
+                if !is_sorted { self.above = Effects::default(); }
                 Arc::new(Arc::new(AggregatePlan { input: self.node(input)?, keys, calls, totals, is_sorted }))
             }
             Op::Sort { input, keys, limit } => {
@@ -436,7 +457,7 @@ impl Compiler<'_> {
                         })
                     })
                     .collect::<Result<Vec<_>>>()?;
-                self.drawing = false;
+                self.above = Effects::default();
                 Arc::new(SortPlan { input: self.node(input)?, keys: keys.into(), limit: *limit })
             }
             Op::Limit { input, limit, offset, ties } => {
@@ -499,7 +520,7 @@ impl Compiler<'_> {
             Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
                 let sequences = sequences(values.iter().chain(returning.iter().flatten()));
                 let reads_own_table = !self.is_alone || reads(input, table);
-                let input = self.below_drawing(input, &sequences)?;
+                let input = self.below_write(input, Effects::of(values), returning)?;
                 let operation = WriteOperation::new(view_checks, on_conflict.iter().flat_map(|c| &c.assignments));
                 let on_conflict = match on_conflict {
                     None => None,
@@ -529,7 +550,7 @@ impl Compiler<'_> {
                 links: self.links.clone(),
                 may_repeat: joins(input),
                 tells_table: tells_table(&input.schema, table),
-                input: self.node(input)?,
+input: self.below_write(input, Effects::of(a.iter().map(|a| &a.value)), returning)?,
                 assignments: assignments(a)?,
                 returning: returning.as_ref().map(Program::compile_all).transpose()?,
                 sequences: sequences(a.iter().map(|a| &a.value).chain(returning.iter().flatten())),
@@ -544,7 +565,7 @@ impl Compiler<'_> {
                 },
                 links: self.links.clone(),
                 may_repeat: joins(input),
-                input: self.node(input)?,
+input: self.below_write(input, Effects::default(), returning)?,
                 returning: returning.as_ref().map(Program::compile_all).transpose()?,
             })),
             Op::Merge { table, input, clauses } => Arc::new(Arc::new(MergePlan {

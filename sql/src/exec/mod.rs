@@ -37,6 +37,7 @@ mod policies;
 mod recursive;
 pub mod references;
 mod row_hash;
+mod row_order;
 mod scan;
 mod set_op;
 mod sieve;
@@ -106,6 +107,12 @@ impl PlanRef {
     /// Types of the output columns.
     pub fn kinds(&self) -> &Arc<[TypeKind]> {
         &self.kinds
+    }
+}
+
+impl Plan for PlanRef {
+    fn open(&self, meters: &Meters) -> Box<dyn Operator> {
+        PlanRef::open(self, meters)
     }
 }
 

@@ -438,8 +438,8 @@ async fn insert(
     batch: &Batch,
 ) -> Result<Batch> {
     cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
-    // Functions see the rows before theirs.
-    let calls = plan.values.iter().any(Program::calls_routines);
+    // Functions see the preceding rows, and triggers see the `currval` of their own row.
+    let calls = plan.values.iter().any(Program::calls_routines) || cx.session.is_some() && !plan.sequences.is_empty();
     let columns = if calls { Vec::new() } else { cx.evaluate_all(&plan.values, batch).await? };
     let mut row_ids = match plan.writer.takes_ids() {
         true => cx.node.new_row_ids(batch.rows as u64).await?,
