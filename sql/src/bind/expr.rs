@@ -172,9 +172,6 @@ impl Binder<'_> {
             ExprKind::MinMax { greatest, args } => {
                 let construct = if *greatest { "GREATEST" } else { "LEAST" };
                 let (args, ty, _) = self.common(args, construct)?;
-                if matches!(ty.kind, TypeKind::TsVector | TypeKind::TsQuery) {
-                    return Err(SqlError::unsupported(format!("{construct} of type {ty}")).at(position));
-                }
                 Ok(Scalar::Extreme { greatest: *greatest, args, ty })
             }
             ExprKind::Subquery(query) => {

@@ -75,7 +75,7 @@ pub use registry::{
     operator_oid, own_operators, proc_oid, support_functions,
 };
 pub use sample::SAMPLE;
-pub use search::{SEARCH_ORDER, UPDATE_TRIGGER, updated};
+pub use search::{SEARCH_ORDER, UPDATE_TRIGGER, compare_search, updated};
 pub use string::{check_regex, like_prefix, quote_literal, regex_prefix};
 pub use table::{TableFunction, lookup_table_function};
 pub use waiting::Wait;

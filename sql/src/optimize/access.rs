@@ -155,7 +155,7 @@ pub fn match_index(
         fraction = estimator.one(&predicate[0]);
         used.extend((0..predicates.len()).filter(|p| implies_with(values, &predicate, &predicates[*p])));
     }
-    let finder = Finder::new(columns, desc, bound);
+    let finder = Finder::new(columns, desc, bound, &settings.text);
     if desc.is_inverted() {
         let kept = |n: usize| estimator.one(&predicates[n]);
         let found = (0..predicates.len()).filter_map(|n| Some((n, finder.find_terms(&predicates[n])?)));
@@ -258,7 +258,9 @@ pub fn scan(
         let keyed = m.access.is_keyed();
         // An inverted index yields rows as they are stored.
         let ordering = if desc.is_inverted() { &table.indexes[0] } else { desc };
-        let full = ordering_of(table, ordering, m.access.prefix.len(), columns);
+        let mut full = ordering_of(table, ordering, m.access.prefix.len(), columns);
+let usable = full.iter().take_while(|part| settings.text.has_ordered_keys(part.key.ty().kind)).count();
+full.truncate(usable);
         let fixed = fixed_columns(desc, m.access.prefix.len(), columns);
         let ordered = !wish.order.is_empty() && satisfies(&full, &fixed, &wish.order, m.access.unique);
         let reversed = !wish.order.is_empty()

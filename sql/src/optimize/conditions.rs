@@ -8,7 +8,7 @@ use crate::expr::Scalar;
 use crate::func::{CastMethod, Comparison, NUMBER_OF_PLACE, NUMBERS_OF_PLACES, PLACE, cast, number_of};
 use crate::plan::physical::{KeyCondition, Pattern};
 use crate::storage::inverted::{Kept, Search};
-use crate::types::{Datum, Type, TypeKind};
+use crate::types::{TextContext, Datum, Type, TypeKind};
 
 /// Most keys that conditions may make of one another: lists on several columns multiply.
 const MOST_KEYS: f64 = 100_000.0;
@@ -33,6 +33,8 @@ pub struct Finder<'a> {
     expressions: Vec<Option<Scalar>>,
     /// What is a constant to the scan.
     bound: &'a dyn Fn(&Scalar) -> bool,
+    /// Resolves composite types.
+    text: &'a TextContext,
 }
 
 impl<'a> Finder<'a> {
@@ -41,13 +43,14 @@ impl<'a> Finder<'a> {
         columns: &'a TableColumns<'a>,
         index: &'a IndexDesc,
         bound: &'a dyn Fn(&Scalar) -> bool,
-    ) -> Finder<'a> {
+ text: &'a TextContext,
+   ) -> Finder<'a> {
         let in_row = |expression: &RowExpression| columns.in_row(expression.over(columns.table)?);
         let expressions = match index.is_plain() {
             true => Vec::new(),
             false => index.columns.iter().map(|part| part.expression().and_then(in_row)).collect(),
         };
-        Finder { columns, index, expressions, bound }
+        Finder { columns, index, expressions, bound, text }
     }
 
     /// The condition that a predicate is, if it is one.
@@ -79,6 +82,7 @@ impl<'a> Finder<'a> {
                     }
                     _ => return None,
                 };
+if comparison != Comparison::Eq && !self.text.has_ordered_keys(ty) { return None; }
                 let condition = KeyCondition::Compare { column, comparison, value: comparable(value, ty)? };
                 Some(Found { condition, exact: !is_zoned(ty, value.ty().kind) })
             }

@@ -16,7 +16,7 @@ use crate::plan::OutputColumn;
 use crate::plan::family::{Family, Part, Partitions};
 use crate::plan::logical::{self, Plan};
 use crate::plan::physical::{Access, Choice, JoinKind, KeyCondition, Node, Op, SortKey};
-use crate::types::{Datum, TypeKind};
+use crate::types::{TextContext, Datum, TypeKind};
 
 /// Cost of passing a row on.
 const TAKEN: f64 = 0.0025;
@@ -36,9 +36,10 @@ fn accesses(
     row: &TableColumns<'_>,
     predicates: &[Scalar],
     bound: &dyn Fn(&Scalar) -> bool,
+    text: &TextContext,
     out: &mut Vec<Option<Access>>,
 ) {
-    let finder = Finder::new(row, &partitions.key, bound);
+    let finder = Finder::new(row, &partitions.key, bound, text);
     let mut found: Vec<_> = predicates.iter().map(|p| finder.find(p)).collect();
     let (usable, _) = usable(&found, 0, &|column| finder.kind(column));
     let conditions: Vec<_> =
@@ -53,7 +54,7 @@ fn accesses(
     }));
     for part in &partitions.parts {
         if let Part::Partitions(below) = part {
-            accesses(below, row, predicates, bound, out);
+            accesses(below, row, predicates, bound, text, out);
         }
     }
 }
@@ -74,7 +75,7 @@ impl Builder<'_> {
         let mut choice = None;
         if let Some(partitions) = &family.partitions {
             let mut known = Vec::new();
-            accesses(partitions, &row, &predicates, &is_constant, &mut known);
+            accesses(partitions, &row, &predicates, &is_constant, &self.settings.text, &mut known);
             // Where that fails, the plan does when it runs.
             let eval = EvalContext { text: self.settings.text.clone(), ..EvalContext::constant() };
             if let Ok(left) = chosen(family, &known, &eval) {
@@ -86,7 +87,7 @@ impl Builder<'_> {
             }
             let bound = |s: &Scalar| s.is_row_independent() && !s.is_volatile();
             let mut all = Vec::new();
-            accesses(partitions, &row, &predicates, &bound, &mut all);
+            accesses(partitions, &row, &predicates, &bound, &self.settings.text, &mut all);
             let varies = |access: &Option<Access>| {
                 access.iter().flat_map(|access| &access.conditions).any(|c| !c.all_values(&is_constant))
             };

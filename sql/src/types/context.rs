@@ -252,6 +252,24 @@ impl TextContext {
         self.names.as_ref().filter(|_| !kind.is_array())?.fields(kind.oid())
     }
 
+    /// Returns true if index keys of a type sort like its values. Keys hold `tsvector` and `tsquery`
+    /// as text, so indexes on types that contain them can answer only equality.
+    pub fn has_ordered_keys(&self, kind: TypeKind) -> bool {
+        let mut pending = Vec::new();
+        let mut next = Some(kind);
+        while let Some(kind) = next {
+            let kind = kind.element().unwrap_or(kind);
+            if matches!(kind, TypeKind::TsVector | TypeKind::TsQuery) {
+                return false;
+            }
+            if kind.repr() == super::Repr::Record {
+                pending.extend(self.fields(kind).into_iter().flatten().map(|field| field.ty.kind));
+            }
+            next = pending.pop();
+        }
+        true
+    }
+
     /// What stored text is read with: it depends on no setting and on no name that may change.
     #[must_use]
     pub fn stored(&self) -> TextContext {

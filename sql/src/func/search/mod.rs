@@ -10,7 +10,7 @@ mod words;
 
 use std::collections::BTreeSet;
 
-pub use order::SEARCH_ORDER;
+pub use order::{SEARCH_ORDER, compare_search};
 pub(super) use sets::SETS;
 use words::tokens;
 

@@ -3,6 +3,8 @@
 //! Values are texts here, and keys have the order of those. So these operators are no comparisons to the optimizer, and what is
 //! sorted is sorted by [`SEARCH_ORDER`].
 
+use std::cmp::Ordering;
+
 use crate::Result;
 use crate::func::args::text;
 use crate::func::{Body, Builtin, Comparison};
@@ -36,6 +38,15 @@ operators! {
     "tsquery_le" TsQuery Le "<=";
     "tsquery_gt" TsQuery Gt ">";
     "tsquery_ge" TsQuery Ge ">=";
+}
+
+/// Compares two `tsvector` or two `tsquery` values. Only identical texts are equal.
+pub fn compare_search(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
+    if text(a) == text(b) {
+        return Ordering::Equal;
+    }
+    // Values were validated on input. The texts keep the order total should one not parse.
+    (key(a, kind).ok(), text(a)).cmp(&(key(b, kind).ok(), text(b)))
 }
 
 fn holds(comparison: Comparison, args: &[Datum], kind: TypeKind) -> Result<Datum> {
