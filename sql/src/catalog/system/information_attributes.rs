@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::cell::*;
-use super::information_type::{cells, data_type};
+use super::information_type::{cells, declared};
 use super::{CatalogSource, Row};
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
@@ -34,11 +34,7 @@ fn attribute(
     let database = source.database();
     let domain = types.iter().find(|ty| Some(ty.id) == field.domain);
     let is_required = domain.and_then(|ty| ty.domain()).is_some_and(|domain| domain.not_null);
-    let (schema, called) = match domain {
-        Some(domain) => (domain.schema, domain.name.clone()),
-        None => super::type_name(source, types, field.ty.kind),
-    };
-    let shown = if domain.is_some() { "USER-DEFINED".to_owned() } else { data_type(field.ty.kind) };
+let udt = declared(source, types, field.ty.kind, field.domain);
     let mut row = VIEW.row(&[
         ("udt_catalog", name(&database)),
         ("udt_schema", name(&super::schema_name(source, ty.schema))),
@@ -46,10 +42,10 @@ fn attribute(
         ("attribute_name", name(&field.name)),
         ("ordinal_position", int4(number)),
         ("is_nullable", yes_or_no(!is_required)),
-        ("data_type", text(&shown)),
+        ("data_type", text(&udt.data_type)),
         ("attribute_udt_catalog", name(&database)),
-        ("attribute_udt_schema", name(&super::schema_name(source, schema))),
-        ("attribute_udt_name", name(&called)),
+        ("attribute_udt_schema", name(&super::schema_name(source, udt.schema))),
+        ("attribute_udt_name", name(&udt.name)),
         ("dtd_identifier", name(&number.to_string())),
         ("is_derived_reference_attribute", text("NO")),
     ]);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::cell::*;
-use super::information_type::{cells, data_type};
+use super::information_type::{cells, of_column};
 use super::relation::{Relation, RelationColumn, relations};
 use super::{CatalogSource, Row, definition};
 use crate::catalog::dependency::Part;
@@ -21,6 +21,7 @@ struct Names<'a> {
     relation: &'a str,
     udt_schema: &'a str,
     udt_name: &'a str,
+data_type: &'a str,
     /// Schema and name.
     domain: Option<(String, &'a str)>,
     default: Option<String>,
@@ -55,13 +56,13 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 continue;
             }
             let domain = column.domain.and_then(|oid| types.iter().find(|ty| ty.id == oid));
-            let (udt_schema, udt_name) = super::type_name(source, &types, column.ty.kind);
+            let udt = of_column(source, &types, column);
             let names = Names {
                 database: &database,
                 schema: &schema,
                 relation: relation.name(),
-                udt_schema: &super::schema_name(source, udt_schema),
-                udt_name: &udt_name,
+                udt_schema: &super::schema_name(source, udt.schema),
+                udt_name: &udt.name, data_type: &udt.data_type,
                 domain: domain.map(|ty| (super::schema_name(source, ty.schema), ty.name.as_str())),
                 default: column
                     .default
@@ -92,7 +93,7 @@ fn row(
         ("ordinal_position", int4(column.ordinal.into())),
         ("column_default", shown(default.filter(|_| !column.is_generated))),
         ("is_nullable", text(if column.not_null { "NO" } else { "YES" })),
-        ("data_type", text(&data_type(ty.kind))),
+        ("data_type", text(names.data_type)),
         ("domain_catalog", names.domain.as_ref().map_or(Datum::Null, |_| name(names.database))),
         ("domain_schema", names.domain.as_ref().map_or(Datum::Null, |(schema, _)| name(schema))),
         ("domain_name", names.domain.as_ref().map_or(Datum::Null, |(_, domain)| name(domain))),

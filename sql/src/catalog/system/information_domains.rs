@@ -153,12 +153,12 @@ fn of_columns(source: &dyn CatalogSource) -> Vec<Row> {
 fn types_of_columns(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
     each_column(source, |relation, column| {
-        let (udt_schema, udt_name) = super::type_name(source, &types, column.ty.kind);
+        let udt = super::information_type::of_column(source, &types, column);
         source.acts_for(owner(&types, column.ty.kind.oid())).then(|| {
             TYPES_OF_COLUMNS.row(&[
                 ("udt_catalog", name(&database)),
-                ("udt_schema", name(&super::schema_name(source, udt_schema))),
-                ("udt_name", name(&udt_name)),
+                ("udt_schema", name(&super::schema_name(source, udt.schema))),
+                ("udt_name", name(&udt.name)),
                 ("table_catalog", name(&database)),
                 ("table_schema", name(&super::schema_name(source, relation.schema()))),
                 ("table_name", name(relation.name())),

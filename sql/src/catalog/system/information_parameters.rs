@@ -1,7 +1,7 @@
 //! `information_schema.parameters`: arguments of the users' functions and procedures.
 
 use super::cell::*;
-use super::information_type::data_type;
+use super::information_type::declared;
 use super::{CatalogSource, Row, definition};
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
@@ -25,7 +25,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 }
 
 fn row(source: &dyn CatalogSource, desc: &TableDesc, position: i32, arg: &ArgDesc) -> Row {
-    let (udt_schema, udt_name) = super::type_name(source, &source.types(), arg.ty.kind);
+    let udt = declared(source, &source.types(), arg.ty.kind, arg.domain);
     let mut row = VIEW.row(&[
         ("specific_catalog", name(&source.database())),
         ("specific_schema", name(&super::schema_name(source, desc.schema))),
@@ -41,10 +41,10 @@ fn row(source: &dyn CatalogSource, desc: &TableDesc, position: i32, arg: &ArgDes
         ),
         ("is_result", text("NO")),
         ("as_locator", text("NO")),
-        ("data_type", text(&data_type(arg.ty.kind))),
+        ("data_type", text(&udt.data_type)),
         ("udt_catalog", name(&source.database())),
-        ("udt_schema", name(&super::schema_name(source, udt_schema))),
-        ("udt_name", name(&udt_name)),
+        ("udt_schema", name(&super::schema_name(source, udt.schema))),
+        ("udt_name", name(&udt.name)),
         ("dtd_identifier", name(&position.to_string())),
     ]);
     if !arg.name.is_empty() {

@@ -1,7 +1,7 @@
 //! `information_schema.routines`: the users' functions and procedures.
 
 use super::cell::*;
-use super::information_type::data_type;
+use super::information_type::declared;
 use super::{CatalogSource, Row};
 use crate::catalog::RoutineDesc;
 use crate::catalog::dependency::Part;
@@ -43,14 +43,14 @@ fn row(source: &dyn CatalogSource, desc: &TableDesc, routine: &RoutineDesc) -> R
         ("is_udt_dependent", text("NO")),
     ]);
     if !routine.is_procedure {
-        let (udt_schema, udt_name) = super::type_name(source, &source.types(), routine.result.ty.kind);
+        let udt = declared(source, &source.types(), routine.result.ty.kind, routine.result.domain);
         VIEW.set(
             &mut row,
             &[
-                ("data_type", text(&data_type(routine.result.ty.kind))),
+                ("data_type", text(&udt.data_type)),
                 ("type_udt_catalog", name(&database)),
-                ("type_udt_schema", name(&super::schema_name(source, udt_schema))),
-                ("type_udt_name", name(&udt_name)),
+                ("type_udt_schema", name(&super::schema_name(source, udt.schema))),
+                ("type_udt_name", name(&udt.name)),
                 ("dtd_identifier", name("0")),
                 ("is_null_call", yes_or_no(routine.strict)),
             ],

@@ -1,6 +1,11 @@
 //! What the standard's views tell of a type, in the same words wherever it stands: of a column, a domain or a field.
 
+use std::sync::Arc;
+
+use super::CatalogSource;
 use super::cell::*;
+use super::relation::RelationColumn;
+use crate::types::domain::split;
 use crate::types::{Type, bare_name, collation, format_type, modifier};
 
 /// Length, precision and collation of a type, in the columns that all such views have. `collation`: the one that was named.
@@ -83,4 +88,32 @@ pub(super) fn scalar(kind: TypeKind) -> String {
         }
         kind => bare_name(kind),
     }
+}
+
+/// A declared type in the terms of `information_schema`.
+pub(super) struct DeclaredType {
+    /// `udt_schema`, as an OID.
+    pub schema: u32,
+    /// `udt_name`.
+    pub name: String,
+    /// `data_type`.
+    pub data_type: String,
+}
+
+/// Describes `domain`, which may be an array of a domain, or `kind` if there is none. `types` holds
+/// all user-defined types.
+pub(super) fn declared(source: &dyn CatalogSource, types: &[Arc<TableDesc>], kind: TypeKind, domain: Option<u32>) -> DeclaredType {
+    let find = |(id, is_array): (u32, bool)| Some((types.iter().find(|ty| ty.id == id)?, is_array));
+    let ((schema, name), data_type) = match domain.map(split).and_then(find) {
+        Some((ty, true)) => ((ty.schema, format!("_{}", ty.name)), "ARRAY".to_owned()),
+        Some((ty, false)) => ((ty.schema, ty.name.clone()), "USER-DEFINED".to_owned()),
+        None => (super::type_name(source, types, kind), data_type(kind)),
+    };
+    DeclaredType { schema, name, data_type }
+}
+
+/// Describes the type of a table column. For those, the views look through one level of domain.
+pub(super) fn of_column(source: &dyn CatalogSource, types: &[Arc<TableDesc>], column: &RelationColumn) -> DeclaredType {
+    let own = column.domain.and_then(|id| types.iter().find(|ty| ty.id == id)?.domain());
+    declared(source, types, column.ty.kind, own.map_or(column.domain, |domain| domain.over))
 }
