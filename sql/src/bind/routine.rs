@@ -392,7 +392,11 @@ impl Binder<'_> {
                 && (routine.volatility == Volatility::Immutable || is_immutable());
             is_fit.then_some(value)
         };
-        Body::new(code, called, &text, &bind)
+        let body = Body::new(code, called, &text, &bind)?;
+        // Stored values are computed with the default settings. If the session's settings could
+        // give another result, a query calls the function normally and does not use the index.
+        let differs = |value: &Scalar| depends_on_changed_settings(value, &self.settings.text);
+        (self.computes || !body.values.values().any(differs)).then_some(body)
     }
 
     /// What a function in SQL computes in the place of its call, where that is one small expression and means the same.
@@ -657,4 +661,15 @@ impl Binder<'_> {
             None => Err(self.no_relation(table)),
         }
     }
+}
+
+/// Returns true if `value` may evaluate differently under `text` than under the default settings.
+fn depends_on_changed_settings(value: &Scalar, text: &TextContext) -> bool {
+    value.any(&mut |scalar| match scalar {
+        Scalar::Const { ty, .. } => text.changes_input_of(ty.kind),
+        Scalar::Call { function, args, ty, .. } if function.volatility != Volatility::Immutable => {
+            text.changes_input_of(ty.kind) || args.iter().any(|arg| text.changes_output_of(arg.ty().kind))
+        }
+        _ => false,
+    })
 }

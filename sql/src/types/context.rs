@@ -270,6 +270,30 @@ impl TextContext {
         true
     }
 
+    /// Returns true if these settings may convert values to a type differently than the defaults.
+    pub fn changes_input_of(&self, kind: TypeKind) -> bool {
+        let kind = kind.element().unwrap_or(kind);
+        !matches!(kind, TypeKind::Float4 | TypeKind::Float8 | TypeKind::Bytea) && self.changes_output_of(kind)
+    }
+
+    /// Returns true if these settings may convert values of a type differently than the defaults.
+    pub fn changes_output_of(&self, kind: TypeKind) -> bool {
+        use super::Repr;
+        let zone = super::timezone::fixed_offset(&self.time_zone) != Some(0);
+        let dates = (self.date_style, self.date_order) != (DateStyle::Iso, DateOrder::Mdy);
+        let intervals = self.interval_style != IntervalStyle::Postgres;
+        let floats = self.extra_float_digits < 1;
+        match kind.element().unwrap_or(kind).repr() {
+            Repr::TimestampTz | Repr::TimeTz => zone || dates,
+            Repr::Date | Repr::Timestamp => dates,
+            Repr::Interval => intervals,
+            Repr::Float4 | Repr::Float8 | Repr::Geometry => floats,
+            Repr::Bytea => self.bytea_escape,
+            Repr::Record | Repr::Range | Repr::Multirange => zone || dates || intervals || floats || self.bytea_escape,
+            _ => false,
+        }
+    }
+
     /// What stored text is read with: it depends on no setting and on no name that may change.
     #[must_use]
     pub fn stored(&self) -> TextContext {
