@@ -547,7 +547,11 @@ impl Column {
             (Values::Text(a), Values::Text(b)) if self.kind.repr() == Repr::Bpchar => {
                 trim_blank_bytes(a.get(i)).cmp(trim_blank_bytes(b.get(j)))
             }
-            (Values::Text(a), Values::Text(b)) if !matches!(self.kind.repr(), Repr::Citext | Repr::Search) => a.get(i).cmp(b.get(j)),
+            (Values::Text(a), Values::Text(b))
+                if !matches!(self.kind.repr(), Repr::Citext | Repr::Search) =>
+            {
+                a.get(i).cmp(b.get(j))
+            }
             (Values::Decimal(a), Values::Decimal(b)) => a.compare(i, b, j),
             _ => compare(&self.get(i), &other.get(j), self.kind),
         }

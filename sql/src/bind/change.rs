@@ -115,7 +115,7 @@ impl Binder<'_> {
             values,
             on_conflict,
             returning,
-view_checks,
+            view_checks,
         })?;
         Ok(share(plan, tables))
     }

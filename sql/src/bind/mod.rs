@@ -30,6 +30,7 @@ mod new_operator;
 mod new_routine;
 mod notes;
 mod open;
+mod output_domain;
 mod part;
 mod partition;
 mod policy;

@@ -51,12 +51,12 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState(*b"54011"), message));
         }
         let columns = by.columns.iter().map(|item| self.partition_column(item, table, strategy));
-let columns: Vec<IndexColumn> = columns.collect::<Result<_>>()?;
-let is_ordered = |column: &IndexColumn| self.settings.text.has_ordered_keys(column.ty(table).kind);
-if strategy == Strategy::Range && !columns.iter().all(is_ordered) {
-return Err(SqlError::unsupported("range partitioning by tsvector or tsquery"));
-}
-Ok(PartitionKey { strategy, columns })
+        let columns: Vec<IndexColumn> = columns.collect::<Result<_>>()?;
+        let is_ordered = |column: &IndexColumn| self.settings.text.has_ordered_keys(column.ty(table).kind);
+        if strategy == Strategy::Range && !columns.iter().all(is_ordered) {
+            return Err(SqlError::unsupported("range partitioning by tsvector or tsquery"));
+        }
+        Ok(PartitionKey { strategy, columns })
     }
 
     fn partition_column(

@@ -522,7 +522,8 @@ impl Binder<'_> {
 }
 
 fn ambiguous_column(name: &str, position: usize) -> SqlError {
-    SqlError::new(SqlState::AMBIGUOUS_COLUMN, format!("column reference \"{name}\" is ambiguous")).at(position)
+    SqlError::new(SqlState::AMBIGUOUS_COLUMN, format!("column reference \"{name}\" is ambiguous"))
+        .at(position)
 }
 
 fn edit_distance(a: &str, b: &str) -> usize {

@@ -511,7 +511,13 @@ impl Binder<'_> {
     }
 
     /// Expands `*` to `columns` of the level at `depth`, which may belong to an outer query.
-    fn star(&mut self, depth: usize, columns: Vec<super::scope::ScopeColumn>, position: usize, out: &mut Vec<Item>) {
+    fn star(
+        &mut self,
+        depth: usize,
+        columns: Vec<super::scope::ScopeColumn>,
+        position: usize,
+        out: &mut Vec<Item>,
+    ) {
         self.note_star(depth, &columns, position);
         let is_outer = depth + 1 < self.levels.len();
         for column in columns.into_iter().filter(|c| !c.hidden) {
@@ -531,7 +537,7 @@ impl Binder<'_> {
             }
             self.need_column(column.source, Rights::SELECT);
             let value = if is_outer { self.captured(depth, column.value) } else { column.value };
- out.push(Item { value, name: column.name, source: column.source, position });
+            out.push(Item { value, name: column.name, source: column.source, position });
         }
     }
 

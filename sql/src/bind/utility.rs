@@ -262,12 +262,18 @@ impl Binder<'_> {
             if table.names.len() > plan.columns.len() {
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, "too many column names were specified"));
             }
+            let mut binder = Binder::new(self.catalog, self.settings, &self.params);
+            let (_, notes) = binder.with_notes(|binder| binder.statement(&statement))?;
+            let domains = self.output_domains(source, &notes);
             for (n, column) in plan.columns.iter().enumerate() {
                 let name = table.names.get(n).map_or(&column.name, |name| &name.name);
                 // What a row is made of is known to this process only.
                 let is_row = matches!(column.ty.kind, TypeKind::Record | TypeKind::RecordArray);
                 let ty = if is_row { Type::new(column.ty.kind) } else { column.ty };
-                columns.push(NewColumn::new(name.clone(), ty));
+                let domain = domains.get(n).copied().flatten();
+                // A function's result lacks the length or precision that its domain enforces.
+                let ty = domain.and_then(|oid| self.domain(oid)).map_or(ty, |domain| domain.base);
+                columns.push(NewColumn { domain, ..NewColumn::new(name.clone(), ty) });
             }
             query = Some(plan);
         }

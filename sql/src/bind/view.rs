@@ -162,7 +162,10 @@ impl Binder<'_> {
         check_with(&new.query, "views must not contain data-modifying statements in WITH")?;
         let (plan, notes) = self.noted_query(&new.query)?;
         let options = with_options(Vec::new(), &new.options)?;
-        let columns = self.view_columns(&plan, &new.names)?;
+        let mut columns = self.view_columns(&plan, &new.names)?;
+        for (column, domain) in columns.iter_mut().zip(self.output_domains(&new.query, &notes)) {
+            column.domain = domain;
+        }
         let query = print::stored(&new.query, &notes);
         let view = ViewDesc { query, relations: notes.used, options, is_empty: false };
         let described = TableDesc {

@@ -666,7 +666,8 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
             .iter()
             .map(|(&(key, partition), name)| StoredKeyName { key, partition, name: name.clone() })
             .collect(),
-        is_leaving: table.is_leaving, unlogged: table.unlogged,
+        is_leaving: table.is_leaving,
+        unlogged: table.unlogged,
         parents: table.parents.clone(),
         partitioned: table.partitioned.as_ref().map(|key| encode_key(key, table)),
         bound: table.bound.as_ref().map(encode_bound).transpose()?,
@@ -1314,7 +1315,8 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
             })
             .collect::<Result<_>>()?,
         key_names: stored.key_names.into_iter().map(|own| ((own.key, own.partition), own.name)).collect(),
-        is_leaving: stored.is_leaving, unlogged: stored.unlogged,
+        is_leaving: stored.is_leaving,
+        unlogged: stored.unlogged,
         takes_temporary: false,
         parents: stored.parents,
         partitioned,

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use super::persistence::check_reference;
 use super::Ddl;
 use super::constraint::{Rows, no_constraint};
+use super::persistence::check_reference;
 use crate::ast::{ForeignKey, Ident, ReferentialAction};
 use crate::bind::Changes;
 use crate::catalog::privilege::Rights;

@@ -63,7 +63,12 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    fn persistence_error(&self, table: &TableDesc, key: Option<&ForeignKeyDesc>, message: String) -> SqlError {
+    fn persistence_error(
+        &self,
+        table: &TableDesc,
+        key: Option<&ForeignKeyDesc>,
+        message: String,
+    ) -> SqlError {
         let mut error = SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message);
         let fields = error.fields_mut();
         fields.schema = self.eval.text.schema_name(table.schema);

@@ -40,14 +40,15 @@ impl Ddl<'_> {
         schema: Oid,
         name: &str,
         sequence: SequenceDesc,
-unlogged: bool,
+        unlogged: bool,
     ) -> Result<Arc<TableDesc>> {
         self.put(TableDesc {
             id,
             schema,
             name: name.to_owned(),
             kind: RelationKind::Sequence,
-unlogged, next_attnum: 1,
+            unlogged,
+            next_attnum: 1,
             sequence: Some(sequence),
             ..TableDesc::default()
         })

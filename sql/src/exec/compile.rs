@@ -290,7 +290,12 @@ impl Compiler<'_> {
 
     /// Compiles the input of a write whose new values have `effects`. Rows are written one at a
     /// time if RETURNING, or an operator that consumes it, could observe later rows.
-    fn below_write(&mut self, input: &Node, effects: Effects, returning: &Option<Vec<Scalar>>) -> Result<PlanRef> {
+    fn below_write(
+        &mut self,
+        input: &Node,
+        effects: Effects,
+        returning: &Option<Vec<Scalar>>,
+    ) -> Result<PlanRef> {
         self.above.add(Effects::of(returning.iter().flatten()));
         let is_observed = self.above.is_unknown || self.above.conflicts_with(&effects);
         let mut input = self.below(input, effects)?;
@@ -327,7 +332,10 @@ impl Compiler<'_> {
         let (wanted, mut unread) = (self.wanted.take(), std::mem::take(&mut self.unread));
         Ok(match &node.op {
             Op::Values { rows } => Arc::new(ValuesPlan {
-one_by_one: { let effects = Effects::of(rows.iter().flatten()); effects.is_unknown || effects.conflicts_with(&self.above) },
+                one_by_one: {
+                    let effects = Effects::of(rows.iter().flatten());
+                    effects.is_unknown || effects.conflicts_with(&self.above)
+                },
                 rows: rows.iter().map(Program::compile_all).collect::<Result<_>>()?,
                 kinds: kinds.clone(),
                 sequences: rows
@@ -338,12 +346,13 @@ one_by_one: { let effects = Effects::of(rows.iter().flatten()); effects.is_unkno
             Op::TableScan { table, access, columns, filter, limit } => {
                 let access = AccessPlan::new(access)?;
                 let is_pure = Effects::of(filter).is_empty();
-let sieve = Sieve::new(filter.as_ref().filter(|_| is_pure))?;
+                let sieve = Sieve::new(filter.as_ref().filter(|_| is_pure))?;
                 if let Some(filter) = filter {
                     filter.for_each_column(&mut |column| unread.retain(|unread| *unread != column));
                 }
-                let scan: Arc<dyn Plan> = Arc::new(Arc::new(ScanPlan::new(table, access, (columns, &unread), sieve, *limit)));
-if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
+                let scan: Arc<dyn Plan> =
+                    Arc::new(Arc::new(ScanPlan::new(table, access, (columns, &unread), sieve, *limit)));
+                if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::SystemScan { view, columns, filter } => {
                 Arc::new(Arc::new(SystemScanPlan::new(view, columns, filter.as_ref())?))
@@ -370,18 +379,18 @@ if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
                 let kinds = kinds.clone();
                 Arc::new(Arc::new(FunctionScanPlan { sources, ordinality: *ordinality, kinds }))
             }
-Op::Filter { input, predicate } if !Effects::of([predicate]).is_empty() => {
-let input = Arc::new(self.below(input, Effects::of([predicate]))?);
-Arc::new(RowByRowPlan::new(input, Some(predicate))?)
-}
+            Op::Filter { input, predicate } if !Effects::of([predicate]).is_empty() => {
+                let input = Arc::new(self.below(input, Effects::of([predicate]))?);
+                Arc::new(RowByRowPlan::new(input, Some(predicate))?)
+            }
             Op::Filter { input, predicate } => Arc::new(FilterPlan {
                 input: self.node(input)?,
                 predicate: Arc::new(Program::compile(predicate)?),
             }),
             Op::Project { input, exprs } => {
                 let sequences = sequences(exprs);
-let effects = Effects::of(exprs);
-self.wanted = wanted;
+                let effects = Effects::of(exprs);
+                self.wanted = wanted;
                 Arc::new(ProjectPlan {
                     one_by_one: effects.conflicts_with(&self.above),
                     input: self.below(input, effects)?,
@@ -423,8 +432,9 @@ self.wanted = wanted;
                 Arc::new(Arc::new(ApplyPlan { input, subquery, left, one_by_one, remembers, ty }))
             }
             Op::Conditional { input, subqueries, value } => Arc::new(Arc::new(ConditionalPlan {
-one_by_one: value.is_volatile() && value.calls_routines() || Effects::of([value]).conflicts_with(&self.above),
-input: self.below(input, Effects::of([value]))?,
+                one_by_one: value.is_volatile() && value.calls_routines()
+                    || Effects::of([value]).conflicts_with(&self.above),
+                input: self.below(input, Effects::of([value]))?,
                 subqueries: subqueries
                     .iter()
                     .map(|b| self.subquery(&b.subplan, &b.slots, &b.kind))
@@ -443,7 +453,9 @@ input: self.below(input, Effects::of([value]))?,
                 let keys = Program::compile_all(keys)?;
                 let (totals, is_sorted) = (totals.clone(), *is_sorted);
                 // Unless they are sorted it takes all rows before it gives one.
-                if !is_sorted { self.above = Effects::default(); }
+                if !is_sorted {
+                    self.above = Effects::default();
+                }
                 Arc::new(Arc::new(AggregatePlan { input: self.node(input)?, keys, calls, totals, is_sorted }))
             }
             Op::Sort { input, keys, limit } => {
@@ -521,7 +533,8 @@ input: self.below(input, Effects::of([value]))?,
                 let sequences = sequences(values.iter().chain(returning.iter().flatten()));
                 let reads_own_table = !self.is_alone || reads(input, table);
                 let input = self.below_write(input, Effects::of(values), returning)?;
-                let operation = WriteOperation::new(view_checks, on_conflict.iter().flat_map(|c| &c.assignments));
+                let operation =
+                    WriteOperation::new(view_checks, on_conflict.iter().flat_map(|c| &c.assignments));
                 let on_conflict = match on_conflict {
                     None => None,
                     Some(OnConflict { arbiters, assignments: a, filter, subqueries }) => Some(ConflictPlan {
@@ -545,19 +558,26 @@ input: self.below(input, Effects::of([value]))?,
                     sequences,
                 }))
             }
-            Op::Update { table, input, assignments: a, returning, view_checks } => Arc::new(Arc::new(UpdatePlan {
-                writer: TableWriter::of_statement(table.clone(), self.rules, WriteOperation::new(view_checks, a))?,
-                links: self.links.clone(),
-                may_repeat: joins(input),
-                tells_table: tells_table(&input.schema, table),
-input: self.below_write(input, Effects::of(a.iter().map(|a| &a.value)), returning)?,
-                assignments: assignments(a)?,
-                returning: returning.as_ref().map(Program::compile_all).transpose()?,
-                sequences: sequences(a.iter().map(|a| &a.value).chain(returning.iter().flatten())),
-            })),
+            Op::Update { table, input, assignments: a, returning, view_checks } => {
+                Arc::new(Arc::new(UpdatePlan {
+                    writer: TableWriter::of_statement(
+                        table.clone(),
+                        self.rules,
+                        WriteOperation::new(view_checks, a),
+                    )?,
+                    links: self.links.clone(),
+                    may_repeat: joins(input),
+                    tells_table: tells_table(&input.schema, table),
+                    input: self.below_write(input, Effects::of(a.iter().map(|a| &a.value)), returning)?,
+                    assignments: assignments(a)?,
+                    returning: returning.as_ref().map(Program::compile_all).transpose()?,
+                    sequences: sequences(a.iter().map(|a| &a.value).chain(returning.iter().flatten())),
+                }))
+            }
             Op::Delete { table, input, returning } => Arc::new(Arc::new(DeletePlan {
                 writer: {
-                    let writer = TableWriter::of_statement(table.clone(), self.rules, WriteOperation::default())?;
+                    let writer =
+                        TableWriter::of_statement(table.clone(), self.rules, WriteOperation::default())?;
                     if returning.is_none() {
                         self.unread = writer.unread_when_deleted();
                     }
@@ -565,7 +585,7 @@ input: self.below_write(input, Effects::of(a.iter().map(|a| &a.value)), returnin
                 },
                 links: self.links.clone(),
                 may_repeat: joins(input),
-input: self.below_write(input, Effects::default(), returning)?,
+                input: self.below_write(input, Effects::default(), returning)?,
                 returning: returning.as_ref().map(Program::compile_all).transpose()?,
             })),
             Op::Merge { table, input, clauses } => Arc::new(Arc::new(MergePlan {

@@ -228,7 +228,9 @@ impl DirectPlan {
     }
 
     fn update(root: &Node, rules: &Arc<Rules>) -> Result<Option<DirectPlan>> {
-        let Op::Update { table, input, assignments, returning, view_checks } = &root.op else { return Ok(None) };
+        let Op::Update { table, input, assignments, returning, view_checks } = &root.op else {
+            return Ok(None);
+        };
         let Some((access, filter)) = Self::target(input)? else { return Ok(None) };
         let operation = WriteOperation::new(view_checks, assignments);
         let assignments = assignments

@@ -345,9 +345,9 @@ impl Operator for Modify {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
             if !std::mem::replace(&mut self.has_begun, true) && self.which.writer().triggers.is_some() {
-let mut state = self.writes.take();
-self.which.writer().before_statement(cx, &mut state.events, self.which.events()).await?;
-self.writes.put(state);
+                let mut state = self.writes.take();
+                self.which.writer().before_statement(cx, &mut state.events, self.which.events()).await?;
+                self.writes.put(state);
             }
             let Some(batch) = self.input.next(cx).await? else {
                 match &mut self.which {
@@ -439,7 +439,8 @@ async fn insert(
 ) -> Result<Batch> {
     cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
     // Functions see the preceding rows, and triggers see the `currval` of their own row.
-    let calls = plan.values.iter().any(Program::calls_routines) || cx.session.is_some() && !plan.sequences.is_empty();
+    let calls =
+        plan.values.iter().any(Program::calls_routines) || cx.session.is_some() && !plan.sequences.is_empty();
     let columns = if calls { Vec::new() } else { cx.evaluate_all(&plan.values, batch).await? };
     let mut row_ids = match plan.writer.takes_ids() {
         true => cx.node.new_row_ids(batch.rows as u64).await?,

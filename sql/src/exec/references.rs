@@ -645,7 +645,7 @@ impl Links {
             let referrers = rules_of_table.referrers.iter().map(|r| ReferrerPlan::new(table, r, rules));
             let referrers = referrers.collect::<Result<_>>()?;
             let writer = TableWriter::with_members(table.clone(), rules, WriteOperation::default())?;
-tables.insert(*id, Linked { writer, referrers });
+            tables.insert(*id, Linked { writer, referrers });
         }
         Ok(Some(Arc::new(Links { tables })))
     }
@@ -735,7 +735,11 @@ tables.insert(*id, Linked { writer, referrers });
             let index = &linked.writer.layout.indexes[referrer.index];
             let Some(key) = unique_key(index, &old) else { continue };
             let is_unchanged = |new: &Vec<Datum>| {
-                let is_same = if referrer.key.on_update == ReferentialAction::NoAction { is_equal } else { is_identical };
+                let is_same = if referrer.key.on_update == ReferentialAction::NoAction {
+                    is_equal
+                } else {
+                    is_identical
+                };
                 referrer.columns.iter().all(|at| is_same(&old[*at], &new[*at], linked.writer.kind(*at)))
             };
             if new.as_ref().is_some_and(is_unchanged) {

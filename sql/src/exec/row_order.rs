@@ -13,7 +13,6 @@ use super::{Context, Meters, Operator, Plan};
 use crate::Result;
 use crate::batch::Batch;
 use crate::catalog::Oid;
-use crate::expr::program::fold;
 use crate::expr::{Program, Scalar};
 use crate::func::Volatility;
 use crate::types::Datum;
@@ -42,8 +41,10 @@ impl Effects {
 
     fn add_call(&mut self, scalar: &Scalar) {
         match scalar {
-            Scalar::Call { function, args, .. } if matches!(function.name, "nextval" | "currval" | "lastval" | "setval") => {
-                match args.first().and_then(fold) {
+            Scalar::Call { function, args, .. }
+                if matches!(function.name, "nextval" | "currval" | "lastval" | "setval") =>
+            {
+                match args.first().and_then(|arg| Program::compile(arg).ok()?.as_const().cloned()) {
                     Some(Datum::Oid(id)) if self.sequences.contains(&id) => {}
                     Some(Datum::Oid(id)) => self.sequences.push(id),
                     _ => self.is_unknown = true,
@@ -89,7 +90,7 @@ struct RowByRow {
 impl RowByRowPlan {
     /// Wraps `input`, keeping the rows for which `filter` is true.
     pub(super) fn new(input: Arc<dyn Plan>, filter: Option<&Scalar>) -> Result<RowByRowPlan> {
-Ok(RowByRowPlan { input, filter: filter.map(Program::compile).transpose()?.map(Arc::new) })
+        Ok(RowByRowPlan { input, filter: filter.map(Program::compile).transpose()?.map(Arc::new) })
     }
 }
 
@@ -103,11 +104,13 @@ impl Plan for RowByRowPlan {
 impl Operator for RowByRow {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-while let Some(batch) = self.input.next(cx).await? {
-cx.check_cancel()?;
-let Some(filter) = &self.filter else { return Ok(Some(batch)) };
-if !batch.is_empty() && cx.evaluate(filter, &batch.row(0)).await?.as_bool() == Some(true) { return Ok(Some(batch)); }
-}
+            while let Some(batch) = self.input.next(cx).await? {
+                cx.check_cancel()?;
+                let Some(filter) = &self.filter else { return Ok(Some(batch)) };
+                if !batch.is_empty() && cx.evaluate(filter, &batch.row(0)).await?.as_bool() == Some(true) {
+                    return Ok(Some(batch));
+                }
+            }
             Ok(None)
         })
     }

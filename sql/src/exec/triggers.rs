@@ -117,10 +117,12 @@ impl Triggers {
         if rules.triggers.is_empty() {
             return Ok(None);
         }
-        let changes = Changes { updates: assigned.to_vec(), ..Changes::default() }.with_generated(&rules.table);
+        let changes =
+            Changes { updates: assigned.to_vec(), ..Changes::default() }.with_generated(&rules.table);
         let compiled = rules.triggers.iter().map(|(trigger, condition)| {
             let mut trigger = trigger.clone();
-            trigger.on_update &= trigger.columns.is_empty() || changes.touches(&rules.table, &trigger.columns);
+            trigger.on_update &=
+                trigger.columns.is_empty() || changes.touches(&rules.table, &trigger.columns);
             Ok((trigger, condition.as_ref().map(Program::compile).transpose()?))
         });
         let columns = rules.table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
@@ -260,7 +262,12 @@ impl Triggers {
 
 /// Fires the AFTER ROW triggers of the events in `range`. `made` caches transition tables by
 /// trigger; a trigger that has them is defined for a single event.
-async fn run_after(cx: &mut Context<'_>, changed: &Notes<Changed>, range: Range<u64>, made: &mut BTreeMap<Oid, TransitionTables>) -> Result<()> {
+async fn run_after(
+    cx: &mut Context<'_>,
+    changed: &Notes<Changed>,
+    range: Range<u64>,
+    made: &mut BTreeMap<Oid, TransitionTables>,
+) -> Result<()> {
     let mut next = range.start;
     loop {
         let mut notes = changed.read(next)?;
@@ -328,7 +335,12 @@ pub async fn check_unmodified(
 
 impl TableWriter {
     /// Fires the BEFORE STATEMENT triggers for `kinds`, unless this statement already has.
-    pub async fn before_statement(&self, cx: &mut Context<'_>, events: &mut Events, kinds: &[Event]) -> Result<()> {
+    pub async fn before_statement(
+        &self,
+        cx: &mut Context<'_>,
+        events: &mut Events,
+        kinds: &[Event],
+    ) -> Result<()> {
         let Some(triggers) = &self.triggers else { return Ok(()) };
         for event in kinds {
             let key = (self.table.id, *event);

@@ -32,7 +32,8 @@ impl Plan for ValuesPlan {
         let plan = ValuesPlan {
             rows: self.rows.clone(),
             kinds: self.kinds.clone(),
-            sequences: self.sequences.clone(), one_by_one: self.one_by_one,
+            sequences: self.sequences.clone(),
+            one_by_one: self.one_by_one,
         };
         Box::new(Values { plan, next: 0 })
     }
@@ -42,11 +43,13 @@ impl Operator for Values {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
             let limit = if self.plan.one_by_one { 1 } else { BATCH_ROWS };
-let count = (self.plan.rows.len() - self.next).min(limit);
+            let count = (self.plan.rows.len() - self.next).min(limit);
             if count == 0 {
                 return Ok(None);
             }
-            if self.next.is_multiple_of(BATCH_ROWS) {cx.eval.reserve_sequences(&self.plan.sequences[self.next / BATCH_ROWS], 1).await?;}
+            if self.next.is_multiple_of(BATCH_ROWS) {
+                cx.eval.reserve_sequences(&self.plan.sequences[self.next / BATCH_ROWS], 1).await?;
+            }
             let mut columns: Vec<Column> = self.plan.kinds.iter().map(|k| Column::new(*k, count)).collect();
             for row in &self.plan.rows[self.next..self.next + count] {
                 for (column, program) in columns.iter_mut().zip(row) {

@@ -75,7 +75,10 @@ pub struct WriteOperation {
 
 impl WriteOperation {
     /// Describes an operation. Both arguments refer to the columns of the table that it names.
-    pub fn new<'a>(view_checks: &[(String, Scalar)], assignments: impl IntoIterator<Item = &'a Assignment>) -> WriteOperation {
+    pub fn new<'a>(
+        view_checks: &[(String, Scalar)],
+        assignments: impl IntoIterator<Item = &'a Assignment>,
+    ) -> WriteOperation {
         let assigned = assignments.into_iter().map(|assignment| assignment.column).collect();
         WriteOperation { view_checks: view_checks.to_vec(), assigned }
     }
@@ -135,7 +138,9 @@ impl WriteState {
     /// A part of the statement has changed all its rows, which triggers take for `events`.
     pub fn part_is_through(&mut self, writer: &TableWriter, events: &'static [Event]) {
         writer.queue_after_statement(&mut self.events, events);
-if self.is_shared { self.events.end_operation(); }
+        if self.is_shared {
+            self.events.end_operation();
+        }
     }
 
     /// Sees to what comes when all rows are changed: foreign keys, then triggers.
@@ -182,7 +187,8 @@ impl TableWriter {
         let checks = checks.collect::<Result<Vec<_>>>()?;
         let (calling_checks, checks) = checks.into_iter().partition(|(_, check)| check.calls_routines());
         let relations = Relations::new(&table, rules)?;
-        let triggers = rules.tables.get(&table.id).map(|rules| Triggers::new(rules, assigned)).transpose()?.flatten();
+        let triggers =
+            rules.tables.get(&table.id).map(|rules| Triggers::new(rules, assigned)).transpose()?.flatten();
         let home = rules.homes.iter().find(|(id, ..)| *id == table.id);
         let home = home.map(|(_, family, member)| (family.clone(), *member));
         let mut generated = Vec::new();
@@ -254,7 +260,11 @@ impl TableWriter {
     }
 
     /// A writer to a table with all those whose rows are its rows, too.
-    pub fn with_members(table: Arc<TableDesc>, rules: &Arc<Rules>, operation: WriteOperation) -> Result<TableWriter> {
+    pub fn with_members(
+        table: Arc<TableDesc>,
+        rules: &Arc<Rules>,
+        operation: WriteOperation,
+    ) -> Result<TableWriter> {
         let mut writer = TableWriter::assigning(table, rules, &operation.assigned)?;
         for (name, condition) in &operation.view_checks {
             writer.views.push((name.clone(), Program::compile(condition)?));
@@ -264,7 +274,11 @@ impl TableWriter {
     }
 
     /// A writer to the table that a statement changes itself.
-    pub fn of_statement(table: Arc<TableDesc>, rules: &Arc<Rules>, operation: WriteOperation) -> Result<TableWriter> {
+    pub fn of_statement(
+        table: Arc<TableDesc>,
+        rules: &Arc<Rules>,
+        operation: WriteOperation,
+    ) -> Result<TableWriter> {
         let mut writer = TableWriter::with_members(table, rules, operation)?;
         writer.policies = Policies::new(writer.table.id, &rules.policies)?;
         writer.is_discreet = writer.policies.is_some();
@@ -272,10 +286,15 @@ impl TableWriter {
     }
 
     /// A writer to a member of the family that a statement changes.
-    pub fn of_member(family: &Family, member: usize, rules: &Rules, operation: &WriteOperation) -> Result<TableWriter> {
+    pub fn of_member(
+        family: &Family,
+        member: usize,
+        rules: &Rules,
+        operation: &WriteOperation,
+    ) -> Result<TableWriter> {
         let Member { table, columns, .. } = &family.members[member];
         let assigned: Vec<usize> = operation.assigned.iter().filter_map(|at| columns[*at]).collect();
-let mut writer = TableWriter::assigning(table.clone(), rules, &assigned)?;
+        let mut writer = TableWriter::assigning(table.clone(), rules, &assigned)?;
         writer.named = family.table.clone();
         writer.is_discreet = rules.policies.iter().any(|check| check.table == family.table.id);
         let column = |(place, column): (&Option<usize>, &ColumnDesc)| match place {

@@ -354,7 +354,9 @@ fn wrapped(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
 fn column_is_updatable(c: &EvalContext, relation: u32, attnum: i16) -> Result<Datum> {
     let source = source(c)?;
     let is_updatable = match find_relation(&*source, relation) {
-        Some(Relation::Table(table)) => table.view.is_none() && table.column_by_client_attnum(attnum).is_some(),
+        Some(Relation::Table(table)) => {
+            table.view.is_none() && table.column_by_client_attnum(attnum).is_some()
+        }
         Some(Relation::UserView(view)) => {
             let updatable = definition::updatable_columns(&*source, &view);
             let place = view.position_of(attnum);

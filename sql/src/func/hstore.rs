@@ -150,12 +150,12 @@ fn of_arrays(a: &[Datum]) -> Result<Datum> {
 
 fn of_record(context: &EvalContext, types: &[Type], a: &[Datum]) -> Result<Datum> {
     let Datum::Record(record) = &a[0] else {
-// A NULL row has the keys of its type, with NULL values.
-let Some(fields) = context.text.fields(types[0].kind) else {
-return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "record type has not been registered"));
-};
-return shown(fields.iter().map(|field| (field.name.clone(), None)).collect());
-};
+        // A NULL row has the keys of its type, with NULL values.
+        let Some(fields) = context.text.fields(types[0].kind) else {
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "record type has not been registered"));
+        };
+        return shown(fields.iter().map(|field| (field.name.clone(), None)).collect());
+    };
     let texts = record.fields.iter().map(|(kind, value)| text_of(value, Type::new(*kind), &context.text));
     let names = field_names(record, types[0], context);
     shown(

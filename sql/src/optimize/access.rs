@@ -259,8 +259,9 @@ pub fn scan(
         // An inverted index yields rows as they are stored.
         let ordering = if desc.is_inverted() { &table.indexes[0] } else { desc };
         let mut full = ordering_of(table, ordering, m.access.prefix.len(), columns);
-let usable = full.iter().take_while(|part| settings.text.has_ordered_keys(part.key.ty().kind)).count();
-full.truncate(usable);
+        let usable =
+            full.iter().take_while(|part| settings.text.has_ordered_keys(part.key.ty().kind)).count();
+        full.truncate(usable);
         let fixed = fixed_columns(desc, m.access.prefix.len(), columns);
         let ordered = !wish.order.is_empty() && satisfies(&full, &fixed, &wish.order, m.access.unique);
         let reversed = !wish.order.is_empty()

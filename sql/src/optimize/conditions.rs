@@ -8,7 +8,7 @@ use crate::expr::Scalar;
 use crate::func::{CastMethod, Comparison, NUMBER_OF_PLACE, NUMBERS_OF_PLACES, PLACE, cast, number_of};
 use crate::plan::physical::{KeyCondition, Pattern};
 use crate::storage::inverted::{Kept, Search};
-use crate::types::{TextContext, Datum, Type, TypeKind};
+use crate::types::{Datum, TextContext, Type, TypeKind};
 
 /// Most keys that conditions may make of one another: lists on several columns multiply.
 const MOST_KEYS: f64 = 100_000.0;
@@ -43,8 +43,8 @@ impl<'a> Finder<'a> {
         columns: &'a TableColumns<'a>,
         index: &'a IndexDesc,
         bound: &'a dyn Fn(&Scalar) -> bool,
- text: &'a TextContext,
-   ) -> Finder<'a> {
+        text: &'a TextContext,
+    ) -> Finder<'a> {
         let in_row = |expression: &RowExpression| columns.in_row(expression.over(columns.table)?);
         let expressions = match index.is_plain() {
             true => Vec::new(),
@@ -82,7 +82,9 @@ impl<'a> Finder<'a> {
                     }
                     _ => return None,
                 };
-if comparison != Comparison::Eq && !self.text.has_ordered_keys(ty) { return None; }
+                if comparison != Comparison::Eq && !self.text.has_ordered_keys(ty) {
+                    return None;
+                }
                 let condition = KeyCondition::Compare { column, comparison, value: comparable(value, ty)? };
                 Some(Found { condition, exact: !is_zoned(ty, value.ty().kind) })
             }

@@ -16,7 +16,7 @@ use crate::plan::OutputColumn;
 use crate::plan::family::{Family, Part, Partitions};
 use crate::plan::logical::{self, Plan};
 use crate::plan::physical::{Access, Choice, JoinKind, KeyCondition, Node, Op, SortKey};
-use crate::types::{TextContext, Datum, TypeKind};
+use crate::types::{Datum, TextContext, TypeKind};
 
 /// Cost of passing a row on.
 const TAKEN: f64 = 0.0025;

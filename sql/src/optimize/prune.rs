@@ -250,7 +250,10 @@ pub fn prune(plan: Plan, needed: &Needed) -> (Plan, Map) {
                 exactly(plan, &every).0
             };
             let on_conflict = on_conflict.map(|conflict| conflict.map_plans(whole));
-            identity(Plan { op: Op::Insert { table, input, values, on_conflict, returning, view_checks }, schema })
+            identity(Plan {
+                op: Op::Insert { table, input, values, on_conflict, returning, view_checks },
+                schema,
+            })
         }
         Op::Update { table, input, mut assignments, mut returning, view_checks } => {
             let mut below: Needed = (0..=table.columns.len()).collect();

@@ -47,7 +47,9 @@ impl Parser<'_> {
         if self.eat_word("table")? {
             return self.create_table(unlogged, temporary);
         }
-if self.eat_word("sequence")? { return self.create_sequence(unlogged, temporary); }
+        if self.eat_word("sequence")? {
+            return self.create_sequence(unlogged, temporary);
+        }
         if unlogged || temporary {
             return Err(self.unexpected());
         }
@@ -537,7 +539,13 @@ if self.eat_word("sequence")? { return self.create_sequence(unlogged, temporary)
         if options.restart.is_some() {
             return Err(SqlError::unsupported("RESTART in CREATE SEQUENCE").at(name.position));
         }
-        Ok(Statement::CreateSequence(Box::new(CreateSequence { name, unlogged, temporary, if_not_exists, options })))
+        Ok(Statement::CreateSequence(Box::new(CreateSequence {
+            name,
+            unlogged,
+            temporary,
+            if_not_exists,
+            options,
+        })))
     }
 
     fn alter_sequence(&mut self) -> Result<Statement> {
@@ -550,7 +558,10 @@ if self.eat_word("sequence")? { return self.create_sequence(unlogged, temporary)
             SequenceChange::OwnerTo(self.role_name()?)
         } else if self.eat_words(&["set", "schema"])? {
             SequenceChange::SetSchema(self.ident()?)
-} else if self.eat_words(&["set", "logged"])? { SequenceChange::SetUnlogged(false) } else if self.eat_words(&["set", "unlogged"])? { SequenceChange::SetUnlogged(true)
+        } else if self.eat_words(&["set", "logged"])? {
+            SequenceChange::SetUnlogged(false)
+        } else if self.eat_words(&["set", "unlogged"])? {
+            SequenceChange::SetUnlogged(true)
         } else {
             let options = self.sequence_options()?;
             check_sequence_name(&options)?;

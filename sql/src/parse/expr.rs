@@ -648,7 +648,13 @@ impl Parser<'_> {
         let position = self.token.start;
         let text = self.string()?;
         let operand = Box::new(self.node(position + 1, ExprKind::Literal(Literal::String(text)))?);
-        let ty = crate::ast::TypeName { schema: None, name: "bpchar".into(), modifiers: Vec::new(), array: false, position };
+        let ty = crate::ast::TypeName {
+            schema: None,
+            name: "bpchar".into(),
+            modifiers: Vec::new(),
+            array: false,
+            position,
+        };
         self.node(position, ExprKind::Cast { operand, ty })
     }
 

@@ -115,8 +115,7 @@ impl Rules {
         let calls = |rules: &TableRules| {
             !rules.triggers.is_empty() || rules.checks.iter().any(|(_, condition)| condition.calls_routines())
         };
-        self.tables.values().any(calls)
-            || self.policies.iter().any(|check| check.condition.calls_routines())
+        self.tables.values().any(calls) || self.policies.iter().any(|check| check.condition.calls_routines())
     }
 
     /// The users' functions that constraints, indexes and generated columns call: for who runs the statement on the tables that it

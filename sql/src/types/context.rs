@@ -289,7 +289,9 @@ impl TextContext {
             Repr::Interval => intervals,
             Repr::Float4 | Repr::Float8 | Repr::Geometry => floats,
             Repr::Bytea => self.bytea_escape,
-            Repr::Record | Repr::Range | Repr::Multirange => zone || dates || intervals || floats || self.bytea_escape,
+            Repr::Record | Repr::Range | Repr::Multirange => {
+                zone || dates || intervals || floats || self.bytea_escape
+            }
             _ => false,
         }
     }

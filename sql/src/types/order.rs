@@ -48,7 +48,9 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
         (Text(x), Text(y)) if matches!(kind.repr(), Repr::Bpchar | Repr::Citext) => {
             counted(x, kind).cmp(&counted(y, kind))
         }
-        (Text(_), Text(_)) if matches!(kind, TypeKind::TsVector | TypeKind::TsQuery) => crate::func::compare_search(a, b, kind),
+        (Text(_), Text(_)) if matches!(kind, TypeKind::TsVector | TypeKind::TsQuery) => {
+            crate::func::compare_search(a, b, kind)
+        }
         (Text(x), Text(y)) => x.cmp(y),
         (Bool(x), Bool(y)) => x.cmp(y),
         (Float4(x), Float4(y)) => compare_f64((*x).into(), (*y).into()),

@@ -402,8 +402,9 @@ fn parse_reg(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> 
         TypeKind::Regproc => {
             let users = names.map_or(Vec::new(), |names| names.routines_named(schema, object));
             // PostgreSQL's own functions are in pg_catalog; those of extensions may be in any schema.
-let is_elsewhere = schema.is_some_and(|schema| schema != "pg_catalog") && crate::catalog::facts::FUNCTIONS.named(object).next().is_some();
-match (crate::func::proc_oid(object).filter(|_| !is_elsewhere), users.as_slice()) {
+            let is_elsewhere = schema.is_some_and(|schema| schema != "pg_catalog")
+                && crate::catalog::facts::FUNCTIONS.named(object).next().is_some();
+            match (crate::func::proc_oid(object).filter(|_| !is_elsewhere), users.as_slice()) {
                 (Some(oid), []) if !crate::func::OF_FUNCTIONS.is_ambiguous(object) => Ok(oid),
                 (None, [(oid, _)]) => Ok(*oid),
                 (None, []) => {

@@ -34,7 +34,7 @@ fn attribute(
     let database = source.database();
     let domain = types.iter().find(|ty| Some(ty.id) == field.domain);
     let is_required = domain.and_then(|ty| ty.domain()).is_some_and(|domain| domain.not_null);
-let udt = declared(source, types, field.ty.kind, field.domain);
+    let udt = declared(source, types, field.ty.kind, field.domain);
     let mut row = VIEW.row(&[
         ("udt_catalog", name(&database)),
         ("udt_schema", name(&super::schema_name(source, ty.schema))),

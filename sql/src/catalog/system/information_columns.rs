@@ -21,7 +21,7 @@ struct Names<'a> {
     relation: &'a str,
     udt_schema: &'a str,
     udt_name: &'a str,
-data_type: &'a str,
+    data_type: &'a str,
     /// Schema and name.
     domain: Option<(String, &'a str)>,
     default: Option<String>,
@@ -62,7 +62,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 schema: &schema,
                 relation: relation.name(),
                 udt_schema: &super::schema_name(source, udt.schema),
-                udt_name: &udt.name, data_type: &udt.data_type,
+                udt_name: &udt.name,
+                data_type: &udt.data_type,
                 domain: domain.map(|ty| (super::schema_name(source, ty.schema), ty.name.as_str())),
                 default: column
                     .default
@@ -76,12 +77,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     rows
 }
 
-fn row(
-    names: &Names<'_>,
-    column: &RelationColumn,
-    updatable: bool,
-    identity: Option<&SequenceDesc>,
-) -> Row {
+fn row(names: &Names<'_>, column: &RelationColumn, updatable: bool, identity: Option<&SequenceDesc>) -> Row {
     let ty = column.ty;
     let number_of = |n: Option<i64>| n.map_or(Datum::Null, |n| text(&n.to_string()));
     let (default, shown) = (names.default.as_deref(), |value: Option<&str>| value.map_or(Datum::Null, text));

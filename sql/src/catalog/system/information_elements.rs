@@ -21,9 +21,9 @@ struct Typed {
     class: &'static str,
     /// Its number there.
     number: i32,
-kind: TypeKind,
-/// The domain, or array of a domain, that it is declared as.
-domain: Option<u32>,
+    kind: TypeKind,
+    /// The domain, or array of a domain, that it is declared as.
+    domain: Option<u32>,
 }
 
 fn all(source: &dyn CatalogSource) -> Vec<Typed> {
@@ -53,7 +53,14 @@ fn all(source: &dyn CatalogSource) -> Vec<Typed> {
         let is_usable = source.may(&ty, Part::Whole, Rights::USAGE);
         let Some(domain) = ty.domain().filter(|_| is_usable) else { continue };
         let (kind, domain) = (domain.base.kind, domain.over);
-        all.push(Typed { schema: ty.schema, name: ty.name.clone(), class: "DOMAIN", number: 1, kind, domain });
+        all.push(Typed {
+            schema: ty.schema,
+            name: ty.name.clone(),
+            class: "DOMAIN",
+            number: 1,
+            kind,
+            domain,
+        });
     }
     for desc in source.routines() {
         let may = source.may(&desc, Part::Whole, Rights::EXECUTE);
@@ -73,11 +80,11 @@ fn elements(source: &dyn CatalogSource) -> Vec<Row> {
     let row = |typed: Typed| {
         let element = typed.kind.element().filter(|_| typed.kind.is_array())?;
         let domain = match typed.domain.map(split) {
-// A domain over an array is not itself an array type.
-Some((_, false)) => return None,
-array => array.map(|(element, _)| element),
-};
-let udt = declared(source, &types, element, domain);
+            // A domain over an array is not itself an array type.
+            Some((_, false)) => return None,
+            array => array.map(|(element, _)| element),
+        };
+        let udt = declared(source, &types, element, domain);
         Some(VIEW.row(&[
             ("object_catalog", name(&database)),
             ("object_schema", name(&super::schema_name(source, typed.schema))),

@@ -102,7 +102,12 @@ pub(super) struct DeclaredType {
 
 /// Describes `domain`, which may be an array of a domain, or `kind` if there is none. `types` holds
 /// all user-defined types.
-pub(super) fn declared(source: &dyn CatalogSource, types: &[Arc<TableDesc>], kind: TypeKind, domain: Option<u32>) -> DeclaredType {
+pub(super) fn declared(
+    source: &dyn CatalogSource,
+    types: &[Arc<TableDesc>],
+    kind: TypeKind,
+    domain: Option<u32>,
+) -> DeclaredType {
     let find = |(id, is_array): (u32, bool)| Some((types.iter().find(|ty| ty.id == id)?, is_array));
     let ((schema, name), data_type) = match domain.map(split).and_then(find) {
         Some((ty, true)) => ((ty.schema, format!("_{}", ty.name)), "ARRAY".to_owned()),
@@ -113,7 +118,11 @@ pub(super) fn declared(source: &dyn CatalogSource, types: &[Arc<TableDesc>], kin
 }
 
 /// Describes the type of a table column. For those, the views look through one level of domain.
-pub(super) fn of_column(source: &dyn CatalogSource, types: &[Arc<TableDesc>], column: &RelationColumn) -> DeclaredType {
+pub(super) fn of_column(
+    source: &dyn CatalogSource,
+    types: &[Arc<TableDesc>],
+    column: &RelationColumn,
+) -> DeclaredType {
     let own = column.domain.and_then(|id| types.iter().find(|ty| ty.id == id)?.domain());
     declared(source, types, column.ty.kind, own.map_or(column.domain, |domain| domain.over))
 }

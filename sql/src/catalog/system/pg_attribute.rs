@@ -25,7 +25,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             rows.push(row(relation.oid(), &column, grants(&column)));
             next = next.max(column.ordinal + 1);
         }
- rows.extend((next..=relation.attribute_count()).map(|number| dropped(relation.oid(), number)));
+        rows.extend((next..=relation.attribute_count()).map(|number| dropped(relation.oid(), number)));
     }
     rows
 }

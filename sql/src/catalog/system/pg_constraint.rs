@@ -104,7 +104,12 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("confupdtype", action(key.on_update)),
                 ("confdeltype", action(key.on_delete)),
                 ("confmatchtype", letter(if key.full { b'f' } else { b's' })),
-                ("confkey", source.relation(key.table).map_or(Datum::Null, |parent| numbers(&parent, &key.referenced))),
+                (
+                    "confkey",
+                    source
+                        .relation(key.table)
+                        .map_or(Datum::Null, |parent| numbers(&parent, &key.referenced)),
+                ),
             ];
             if !key.set_columns.is_empty() {
                 more.push(("confdelsetcols", numbers(&table, &key.set_columns)));

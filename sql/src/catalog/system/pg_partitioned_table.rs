@@ -18,7 +18,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         };
         let default = relations.iter().find(is_default).map_or(0, |other| other.id);
         let vector = |kind, items: Vec<Datum>| Datum::array(kind, items);
-        let number = |part: &IndexColumn| part.column().map_or(0, |at| table.client_attnum(table.columns[at].attnum));
+        let number =
+            |part: &IndexColumn| part.column().map_or(0, |at| table.client_attnum(table.columns[at].attnum));
         let is_hash = key.strategy == Strategy::Hash;
         let method = if is_hash { IndexMethod::Hash } else { IndexMethod::BTree };
         let class = |part: &IndexColumn| pg_opclass::of_part(method, part, table);

@@ -104,7 +104,8 @@ impl Relation {
     pub(super) fn columns(&self) -> Vec<RelationColumn> {
         let plain = |name: &str, number: usize, ty: Type| RelationColumn {
             name: name.to_owned(),
-            number: number as i16, ordinal: number as i16,
+            number: number as i16,
+            ordinal: number as i16,
             ty,
             domain: None,
             not_null: false,
@@ -123,7 +124,8 @@ impl Relation {
                 .map(|c| (c, c.shown_default().map(str::to_owned)))
                 .map(|(c, default)| RelationColumn {
                     name: c.name.clone(),
-                    number: c.attnum, ordinal: t.client_attnum(c.attnum),
+                    number: c.attnum,
+                    ordinal: t.client_attnum(c.attnum),
                     ty: c.ty,
                     domain: c.domain,
                     not_null: c.not_null,
