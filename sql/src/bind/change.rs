@@ -9,7 +9,7 @@ use super::policy::{reads_columns, returns_columns};
 use super::scope::{APPLIED, Clause, Level, Relation, Scope, ScopeColumn};
 use super::select::project_items;
 use super::subquery::run_within;
-use super::system_column::{TABLE_OID, new_xmin, place, renew_xmin, table_oid, xmin};
+use super::system_column::{TABLE_OID, new_xmax, new_xmin, place, renew_xmin, table_oid, xmin};
 use super::target::{Target, Verb};
 use super::with::share;
 use crate::ast::{
@@ -108,6 +108,9 @@ impl Binder<'_> {
         }
         if !target.is_seen_through_views() {
             seen.columns.push(new_xmin());
+            if !table.is_view() {
+                seen.columns.push(new_xmax(&table, on_conflict.is_some()));
+            }
         }
         let plan = self.returning(&insert.returning, Scope::of(seen), |returning| Op::Insert {
             table,

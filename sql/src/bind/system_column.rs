@@ -1,4 +1,5 @@
-//! Columns that tables have without naming them: `tableoid`, `ctid` and `xmin`. Others that would tell of transactions are refused.
+//! Columns that tables have without naming them: `tableoid`, `ctid` and `xmin`. Others that would tell of transactions are refused,
+//! except for `xmax` in the RETURNING list of an INSERT.
 //!
 //! `ctid` tells a row from all others of its table, and of the partitioned table that this belongs to: people delete duplicates
 //! by it, and clients split scans and change rows by it alone. It is a number of 48 bits, so it is made of the hidden row id, which no other row
@@ -41,6 +42,17 @@ pub fn xmin(index: usize) -> ScopeColumn {
 /// `xmin` of a row that the statement writes.
 pub fn new_xmin() -> ScopeColumn {
     system(XMIN, own_xid())
+}
+
+/// `xmax` in the RETURNING list of an INSERT: 0 for an inserted row, and the transaction's `xmin`
+/// for a row that ON CONFLICT updated. Applications use `xmax = 0` to tell the two apart.
+pub fn new_xmax(table: &TableDesc, has_on_conflict: bool) -> ScopeColumn {
+    let value = match has_on_conflict {
+        // The executor appends it to the row, after the table's OID.
+        true => Scalar::Column { index: table.columns.len() + 1, ty: TypeKind::Xid.into() },
+        false => Scalar::constant(Datum::Oid(0), TypeKind::Xid),
+    };
+    system("xmax", value)
 }
 
 fn own_xid() -> Scalar {

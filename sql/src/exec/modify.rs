@@ -446,7 +446,8 @@ async fn insert(
         true => cx.node.new_row_ids(batch.rows as u64).await?,
         false => 0,
     };
-    let kinds = || table_kinds(&plan.writer).into_iter().chain([TypeKind::Oid]).collect();
+    let xmax = (plan.on_conflict.is_some() && !plan.writer.table.is_view()).then_some(TypeKind::Xid);
+    let kinds = || table_kinds(&plan.writer).into_iter().chain([TypeKind::Oid]).chain(xmax).collect();
     let mut output = Output::new(plan.returning.as_ref().map(|_| kinds()));
     let (mut row, mut source): (Vec<Datum>, Vec<Datum>) = (Vec::new(), Vec::new());
     for i in 0..batch.rows {
@@ -510,12 +511,11 @@ async fn insert(
             Some(conflict) => {
                 writer.check_row(&row, cx.eval)?;
                 let written = insert_or(&plan.writer, place, conflict, state, inserted, cx, &row).await?;
-                match (written, member) {
-                    (Some(written), Some(member)) => {
-                        output.push(member.seen_row(&written).iter().chain([&oid]));
-                    }
-                    (Some(written), None) => output.push(written.iter().chain([&oid])),
-                    (None, _) => {}
+                let Some((written, event)) = written else { continue };
+                let xmax = Datum::Oid(if matches!(event, Event::Update) { cx.eval.xid() } else { 0 });
+                match member {
+                    Some(member) => output.push(member.seen_row(&written).iter().chain([&oid, &xmax])),
+                    None => output.push(written.iter().chain([&oid, &xmax])),
                 }
             }
         }
@@ -524,7 +524,7 @@ async fn insert(
     output.finish(plan.returning.as_deref(), cx).await
 }
 
-/// INSERT … ON CONFLICT of one row; returns the row inserted or updated.
+/// INSERT … ON CONFLICT of one row; returns the row written, and whether it was inserted or updated.
 async fn insert_or(
     named: &TableWriter,
     place: Option<usize>,
@@ -533,7 +533,7 @@ async fn insert_or(
     inserted: &mut Inserted,
     cx: &mut Context<'_>,
     row: &[Datum],
-) -> Result<Option<Vec<Datum>>> {
+) -> Result<Option<(Vec<Datum>, Event)>> {
     let (writer, member) = (named.at(place)?, named.member(place));
     let own = |index: &usize| member.map_or(Some(*index), |member| member.indexes[*index]);
     let arbiters: Option<Vec<usize>> =
@@ -549,7 +549,7 @@ async fn insert_or(
         let mut key = Vec::new();
         writer.layout.row_key(row, &mut key)?;
         state.first_change(&key);
-        return Ok(Some(row.to_vec()));
+        return Ok(Some((row.to_vec(), Event::Insert)));
     };
     if !changes {
         return Ok(None);
@@ -620,7 +620,7 @@ async fn insert_or(
     let mut new_key = Vec::new();
     writer.layout.row_key(&new, &mut new_key)?;
     state.first_change(&new_key);
-    Ok(Some(new))
+    Ok(Some((new, Event::Update)))
 }
 
 /// Whether a column is given a value.
