@@ -21,7 +21,8 @@ use crate::catalog::namespace::is_built_in;
 use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
 use crate::catalog::system::{
-    CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
+    CatalogSource, CursorEntry, PreparedEntry, STANDARD_DOMAINS, SequenceEntry, SessionEntry, SettingEntry,
+    StatementEntry,
 };
 use crate::catalog::{Catalog, CatalogReader, Oid, RelationKind, TableDesc, TableStats, oids};
 use crate::expr::EvalContext;
@@ -368,10 +369,18 @@ impl Source {
             .or_else(|| crate::catalog::system::described(oid))
     }
 
+    /// Looks up a user-defined type or a domain of `information_schema`.
+    fn defined_type(&self, oid: Oid) -> Option<&TableDesc> {
+        self.0.catalog.user_type(oid).or_else(|| STANDARD_DOMAINS.iter().find(|ty| ty.id == oid))
+    }
+
     fn find_type(&self, schema: Option<&str>, name: &str) -> Option<&TableDesc> {
         let catalog = &self.0.catalog;
         let of_rows = |schema| self.with_rows(catalog.find(schema, name)?.id);
-        let of_type = |schema| catalog.find_type(schema, name).map(|found| &**found);
+        let standard =
+            |schema: Oid| STANDARD_DOMAINS.iter().find(|ty| ty.schema == schema && ty.name == name);
+        let of_type =
+            |schema| catalog.find_type(schema, name).map(|found| &**found).or_else(|| standard(schema));
         let of_system = || {
             let view = crate::catalog::system::lookup(schema, name)?;
             crate::catalog::system::described(view.oid)
@@ -465,7 +474,7 @@ impl ObjectNames for Source {
     }
 
     fn domain(&self, oid: u32) -> Option<&Domain> {
-        self.0.catalog.user_type(oid)?.domain()
+        self.defined_type(oid)?.domain()
     }
 
     fn check_domain(&self, oid: u32, value: &Datum) -> Result<()> {
@@ -477,8 +486,11 @@ impl ObjectNames for Source {
         if let Some(kind) = TypeKind::from_oid(oid).filter(|kind| kind.is_extension()) {
             return self.names().shown_extension_type(kind.name());
         }
-        let found =
-            self.0.catalog.user_type(oid).filter(|ty| ty.id == oid).or_else(|| self.with_rows(oid))?;
+        let found = self.defined_type(oid).filter(|ty| ty.id == oid).or_else(|| self.with_rows(oid))?;
+        let is_visible = || self.find_type(None, &found.name).is_some_and(|first| first.id == oid);
+        if crate::catalog::namespace::is_built_in(found.schema) && is_visible() {
+            return Some(found.name.clone());
+        }
         Some(self.names().shown(found))
     }
 

@@ -152,6 +152,7 @@ mod pg_type;
 mod pg_views;
 mod relation;
 pub mod routine;
+mod standard_domains;
 
 pub use cell::{HEAP, constraint_oid, natural_storage, visible};
 pub use information_type::type_property;
@@ -159,6 +160,7 @@ pub use kept::KeptViews;
 pub use pg_description::comment;
 pub use pg_opclass::operator_class;
 pub use relation::{Relation, find_relation, is_visible};
+pub use standard_domains::STANDARD_DOMAINS;
 
 /// A system view.
 #[derive(Debug)]

@@ -48,7 +48,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             relation: 0,
         }));
     }
-    for ty in source.types() {
+    for ty in source.types().iter().map(|ty| &**ty).chain(super::STANDARD_DOMAINS.iter()) {
         let (Some(kind), Some(definition)) = (ty.type_kind(), &ty.definition) else { continue };
         let entry =
             Entry { kind, name: &ty.name, schema: ty.schema, owner: ty.owner, class: b'b', relation: 0 };
