@@ -19,6 +19,7 @@ use crate::config::{ConfigFile, Locality, parse_bytes, parse_duration, parse_loc
 use crate::debug;
 use crate::demo::Demo;
 use crate::error::{Error, Result, reason};
+use crate::memory::{MIN_BUDGET, default_budget};
 use crate::node::{Hooks, Node, NodeConfig};
 use crate::stopped::StoppedNode;
 use crate::tls::{Keyring, create};
@@ -195,6 +196,10 @@ struct StartArgs {
     /// Memory for cached data, such as 512MiB or 4GiB [default: 256MiB]
     #[arg(long, value_name = "SIZE", env = "CAIRN_CACHE_SIZE", hide_env_values = true, value_parser = parse_bytes)]
     cache_size: Option<usize>,
+
+    /// Memory budget for all SQL statements together [default: a quarter of the available memory]
+    #[arg(long, value_name = "SIZE", env = "CAIRN_MAX_SQL_MEMORY", hide_env_values = true, value_parser = parse_bytes)]
+    max_sql_memory: Option<usize>,
 
     /// Sessions at a time [default: 1000]
     #[arg(long, value_name = "N", env = "CAIRN_MAX_CONNECTIONS", hide_env_values = true)]
@@ -391,6 +396,12 @@ fn start(args: StartArgs) -> Result<()> {
     if config.range_max_bytes.is_some_and(|bytes| bytes < 64 << 10) {
         return Err(Error::new("--range-max-size must be at least 64KiB"));
     }
+    let budget = args.max_sql_memory.or(file.max_sql_memory.map(|size| size.0));
+    let budget = budget.unwrap_or_else(|| default_budget(config.cache_bytes));
+    if budget < MIN_BUDGET {
+        return Err(Error::new(format!("--max-sql-memory must be at least {}MiB", MIN_BUDGET >> 20)));
+    }
+    cairn_sql::memory::set_budget(budget);
     log_to_stderr(args.log_level.or(file.log_level).unwrap_or(LogLevel::Info));
     run_node(serve(&config))
 }
@@ -535,6 +546,8 @@ async fn init(links: &Links, host: &str) -> Result<()> {
 }
 
 async fn demo(count: usize) -> Result<()> {
+    // The nodes share this process, and so one budget.
+    cairn_sql::memory::set_budget(default_budget(count.saturating_mul(NodeConfig::default().cache_bytes)));
     let mut signals = Signals::new()?;
     let demo = tokio::select! {
         biased;

@@ -35,6 +35,8 @@ pub struct ConfigFile {
     pub insecure: Option<bool>,
     /// `--cache-size`
     pub cache_size: Option<Bytes>,
+    /// `--max-sql-memory`
+    pub max_sql_memory: Option<Bytes>,
     /// `--max-connections`
     pub max_connections: Option<usize>,
     /// `--superuser-reserved-connections`

@@ -16,6 +16,7 @@ pub mod error;
 mod folder;
 pub mod http;
 pub mod layers;
+pub mod memory;
 mod metrics;
 pub mod node;
 pub mod opening;

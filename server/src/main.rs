@@ -2,10 +2,11 @@
 
 use std::process::ExitCode;
 
+use cairn_server::memory::CountingAllocator;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn main() -> ExitCode {
     tune_malloc();

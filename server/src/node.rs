@@ -457,6 +457,12 @@ impl http::Status for NodeStatus {
             self.place.started.elapsed().as_secs(),
         );
         metrics.gauge("sessions", "SQL sessions at present", self.registry.count() as u64);
+        metrics.gauge(
+            "sql_memory_bytes",
+            "Heap that counts against the SQL memory budget",
+            cairn_sql::memory::used() as u64,
+        );
+        metrics.gauge("sql_memory_budget_bytes", "The SQL memory budget", cairn_sql::memory::budget() as u64);
         if let Some(transport) = self.place.transport() {
             let peers = transport.peers();
             let reached = peers.iter().filter(|(_, _, is_connected)| *is_connected).count();

@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use std::hash::Hasher;
 use std::sync::Arc;
 
+use crate::interrupt;
 use crate::types::numeric::{Numeric, hash_scaled};
 use crate::types::order::{StableHasher, trim_blank_bytes};
 use crate::types::{Datum, Repr, TypeKind, compare, hash_into, text_repr};
@@ -111,6 +112,9 @@ impl Strings {
     /// Appends a string.
     #[inline]
     pub fn push(&mut self, value: &[u8]) {
+        if value.len() > self.bytes.capacity() - self.bytes.len() {
+            interrupt::reserve(value.len().max(self.bytes.len()));
+        }
         self.bytes.extend_from_slice(value);
         self.ends.push(self.bytes.len());
     }
@@ -309,7 +313,10 @@ impl Column {
             Values::F64(v) => Datum::Float8(v[i]),
             Values::Uuid(v) => Datum::Uuid(v[i]),
             Values::Text(v) => Datum::text(std::str::from_utf8(v.get(i)).expect("text columns hold UTF-8")),
-            Values::Bytea(v) => Datum::Bytea(v.get(i).into()),
+            Values::Bytea(v) => {
+                interrupt::checkpoint();
+                Datum::Bytea(v.get(i).into())
+            }
             Values::Decimal(v) => Datum::numeric(v.get(i)),
             Values::Any(v) => v[i].clone(),
         }
@@ -605,6 +612,14 @@ impl Column {
         match &self.values {
             Values::Text(v) | Values::Bytea(v) => v.get(i).len(),
             Values::Any(v) => v[i].heap_size(),
+            _ => 0,
+        }
+    }
+
+    /// Returns the bytes of text or bytea that a copy of the column would allocate.
+    pub(crate) fn string_bytes(&self) -> usize {
+        match &self.values {
+            Values::Text(v) | Values::Bytea(v) => v.bytes.len(),
             _ => 0,
         }
     }

@@ -16,6 +16,8 @@ pub mod exec;
 pub mod expr;
 pub mod func;
 pub mod inspect;
+pub mod interrupt;
+pub mod memory;
 pub mod notify;
 pub mod optimize;
 pub mod parse;

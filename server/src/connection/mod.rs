@@ -115,6 +115,11 @@ where
         let notified = Arc::clone(&handle);
         session.on_notification(Arc::new(move || notified.notify()));
         let pace = output.pace();
+        cairn_sql::interrupt::set_source(watch::interrupt_source(
+            handle.clone(),
+            cancel.clone(),
+            pace.clone(),
+        ));
         Connection {
             session,
             reader,

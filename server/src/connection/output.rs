@@ -211,6 +211,29 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
         self.buffer[start..start + 4].copy_from_slice(&(length as u32).to_be_bytes());
     }
 
+    /// Appends the body of a DataRow.
+    fn put_values(&mut self, row: &[Datum], columns: &[OutputColumn], formats: &[Format]) -> Result<()> {
+        self.buffer.put_u16(row.len() as u16);
+        for (i, (datum, column)) in row.iter().zip(columns).enumerate() {
+            if matches!(datum, Datum::Null) {
+                self.buffer.put_i32(-1);
+                continue;
+            }
+            self.buffer.put_u32(0);
+            let value = self.buffer.len();
+            match format_of(formats, i) {
+                Format::Text => write_text(datum, column.ty, &self.context, &mut self.buffer),
+                Format::Binary => write_binary(datum, column.ty, &self.context, &mut self.buffer),
+            }
+            if self.encoding.converts() {
+                self.convert(value, column.ty.kind, format_of(formats, i))?;
+            }
+            let length = (self.buffer.len() - value) as u32;
+            self.buffer[value - 4..value].copy_from_slice(&length.to_be_bytes());
+        }
+        Ok(())
+    }
+
     /// Brings the value with which the buffer ends into the client's encoding.
     #[cold]
     fn convert(&mut self, start: usize, kind: TypeKind, format: Format) -> Result<()> {
@@ -356,29 +379,13 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     fn row(&mut self, row: &[Datum], columns: &[OutputColumn], formats: &[Format]) {
         self.relay.result_buffered();
         let start = self.begin(b'D');
-        self.buffer.put_u16(row.len() as u16);
-        for (i, (datum, column)) in row.iter().zip(columns).enumerate() {
-            if matches!(datum, Datum::Null) {
-                self.buffer.put_i32(-1);
-                continue;
-            }
-            self.buffer.put_u32(0);
-            let value = self.buffer.len();
-            match format_of(formats, i) {
-                Format::Text => write_text(datum, column.ty, &self.context, &mut self.buffer),
-                Format::Binary => write_binary(datum, column.ty, &self.context, &mut self.buffer),
-            }
-            if self.encoding.converts()
-                && let Err(error) = self.convert(value, column.ty.kind, format_of(formats, i))
-            {
+        match cairn_sql::interrupt::catch(|| self.put_values(row, columns, formats)) {
+            Ok(()) => self.end(start),
+            Err(error) => {
                 self.buffer.truncate(start - 1);
                 self.refused = Some(error);
-                return;
             }
-            let length = (self.buffer.len() - value) as u32;
-            self.buffer[value - 4..value].copy_from_slice(&length.to_be_bytes());
         }
-        self.end(start);
     }
 
     fn check_rows(&mut self) -> Result<()> {

@@ -13,6 +13,8 @@ use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 
+use cairn_sql::interrupt;
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use tokio::runtime::Builder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -65,6 +67,7 @@ impl Threads {
         &self,
         connection: F,
     ) -> io::Result<impl Future<Output = ()> + Send + use<F>> {
+        start_interrupt_timer()?;
         let runtime = Builder::new_current_thread()
             .enable_all()
             .max_io_events_per_tick(EVENTS)
@@ -94,6 +97,22 @@ impl Threads {
             drop(stop);
         })
     }
+}
+
+/// Starts the timer of [`interrupt`], once per process. It has its own thread so that no busy runtime delays it.
+fn start_interrupt_timer() -> io::Result<()> {
+    static IS_STARTED: Mutex<bool> = Mutex::new(false);
+    let mut is_started = IS_STARTED.lock();
+    if !*is_started {
+        std::thread::Builder::new().name("cairn-interrupt".into()).spawn(|| {
+            loop {
+                std::thread::sleep(interrupt::TICK);
+                interrupt::request_check();
+            }
+        })?;
+        *is_started = true;
+    }
+    Ok(())
 }
 
 /// Whether this is a connection's thread, which ends with it.

@@ -8,11 +8,14 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_txn::CancelToken;
+use cairn_sql::{SqlError, interrupt, memory};
+use cairn_txn::{CancelToken, TxnError};
+use parking_lot::Mutex;
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
@@ -52,18 +55,33 @@ pub struct Pace {
     completed: AtomicU64,
     /// Nanoseconds that the one at work may take; zero: any.
     limit: AtomicU64,
+    /// When the running statement times out. Meaningless while `limit` is zero.
+    deadline: Mutex<Option<Instant>>,
 }
 
 impl Pace {
     /// A statement is complete: the next one has its own time.
     pub fn complete(&self) {
         self.completed.fetch_add(1, Ordering::Relaxed);
+        self.restart_deadline();
     }
 
     /// `statement_timeout` from now on.
     pub fn limit(&self, timeout: Option<Duration>) {
         let nanos = timeout.map_or(0, |timeout| (timeout.as_nanos() as u64).max(1));
         self.limit.store(nanos, Ordering::Relaxed);
+        self.restart_deadline();
+    }
+
+    fn restart_deadline(&self) {
+        let nanos = self.limit.load(Ordering::Relaxed);
+        if nanos > 0 {
+            *self.deadline.lock() = Some(Instant::now() + Duration::from_nanos(nanos));
+        }
+    }
+
+    fn has_timed_out(&self) -> bool {
+        self.limit.load(Ordering::Relaxed) > 0 && self.deadline.lock().is_some_and(|at| at <= Instant::now())
     }
 
     /// How many are complete, and the limit.
@@ -72,12 +90,28 @@ impl Pace {
     }
 }
 
+/// Returns what stops a statement that computes without yielding, which [`run`] cannot observe.
+pub fn interrupt_source(handle: Arc<Handle>, cancel: CancelToken, pace: Arc<Pace>) -> interrupt::Source {
+    Box::new(move || {
+        if handle.is_killed() {
+            Err(super::admin_shutdown())
+        } else if cancel.is_canceled() {
+            Err(TxnError::Canceled.into())
+        } else if pace.has_timed_out() {
+            Err(SqlError::statement_timeout())
+        } else {
+            Ok(())
+        }
+    })
+}
+
 /// Polls `statement` to its end.
 pub async fn run<F: Future, R: AsyncRead + Unpin>(
     mut statement: Pin<&mut F>,
     reader: &mut Reader<R>,
     watch: Watch<'_>,
 ) -> (F::Output, Option<Cause>) {
+    memory::begin_statement();
     watch.pace.limit(watch.timeout);
     let mut timeout = Timeout::begin(watch.pace.told());
     let mut goodbye: Option<Pin<Box<Sleep>>> = None;

@@ -42,14 +42,22 @@ pub fn check_domain(
         return Err(too_deep());
     }
     CHECKING.set(depth + 1);
-    let checked = with_stack(|| {
+    let _restore = RestoreDepth(depth);
+    with_stack(|| {
         let settings = PlanSettings { text: context.text.clone(), ..PlanSettings::default() };
         let value = Scalar::Column { index: 0, ty: base };
         let program = Program::compile(&Binder::new(catalog, &settings, &[]).belonging(value, Some(oid))?)?;
         values.chunks(1).try_for_each(|row| program.eval_row(context, row).map(drop))
-    });
-    CHECKING.set(depth);
-    checked
+    })
+}
+
+/// Resets [`CHECKING`], also if an interrupt unwinds the check.
+struct RestoreDepth(usize);
+
+impl Drop for RestoreDepth {
+    fn drop(&mut self) {
+        CHECKING.set(self.0);
+    }
 }
 
 fn too_deep() -> SqlError {

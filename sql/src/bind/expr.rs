@@ -9,6 +9,7 @@ use crate::ast::{self, Expr, ExprKind, LikeKind, Literal};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::{CastContext, Comparison, ROW_IS_NOT_NULL, ROW_IS_NULL, comparison_operator};
+use crate::interrupt;
 use crate::plan::logical::{Op, Subquery};
 use crate::types::name::TYPES_BY_OID;
 use crate::types::{Category, Datum, Repr, Type, TypeKind, collation, parse_text};
@@ -16,6 +17,7 @@ use crate::types::{Category, Datum, Repr, Type, TypeKind, collation, parse_text}
 impl Binder<'_> {
     /// Binds an expression at the current level.
     pub(super) fn expr(&mut self, expr: &Expr) -> Result<Scalar> {
+        interrupt::checkpoint();
         let position = expr.position;
         match &expr.kind {
             ExprKind::Column(parts) => self.column(parts, position),

@@ -13,6 +13,7 @@ use crate::catalog::privilege::Rights;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::{CastContext, SEARCH_ORDER};
+use crate::interrupt;
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{JoinKind, SortKey};
@@ -48,6 +49,7 @@ impl Binder<'_> {
 
     /// A query whose constants of unknown type take the types of `targets`.
     pub(super) fn query_into(&mut self, query: &Query, targets: Option<&[Type]>) -> Result<Plan> {
+        interrupt::checkpoint();
         let ctes = self.ctes.len();
         let result = self.query_inner(query, targets);
         self.ctes.truncate(ctes);

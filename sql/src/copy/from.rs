@@ -17,6 +17,7 @@ use crate::exec::references::{Events, Links};
 use crate::exec::writer::{TableWriter, WriteOperation, WriteState};
 use crate::exec::{Context, Memory, Operator};
 use crate::expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
+use crate::interrupt;
 use crate::plan::Rules;
 use crate::session::{Event, SqlNode};
 use crate::types::binary::utf8;
@@ -431,10 +432,12 @@ impl CopyIn {
                 continue;
             };
             let input = utf8(bytes).map_err(|error| error.context(self.position()))?;
-            self.row[*position] = parse_text(input, column.ty, text).map_err(|error| {
-                let context = format!("{}, column {}: \"{}\"", self.position(), column.name, shorten(input));
-                error.context(context)
-            })?;
+            self.row[*position] =
+                interrupt::catch(|| parse_text(input, column.ty, text)).map_err(|error| {
+                    let context =
+                        format!("{}, column {}: \"{}\"", self.position(), column.name, shorten(input));
+                    error.context(context)
+                })?;
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use super::{Options, binary, chosen};
 use crate::Result;
+use crate::interrupt;
 use crate::plan::OutputColumn;
 use crate::types::encoding::Way;
 use crate::types::{Datum, TextContext, write_text};
@@ -57,6 +58,16 @@ impl Writer {
 
     /// Appends a row.
     pub fn row(
+        &mut self,
+        row: &[Datum],
+        columns: &[OutputColumn],
+        text: &TextContext,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
+        interrupt::catch(|| self.encode_row(row, columns, text, out))
+    }
+
+    fn encode_row(
         &mut self,
         row: &[Datum],
         columns: &[OutputColumn],

@@ -15,7 +15,8 @@ use crate::batch::Batch;
 use crate::catalog::{Oid, TableDesc};
 use crate::exec::bulk::FEW;
 use crate::exec::writer::describe_key;
-use crate::expr::EvalContext;
+use crate::expr::{EvalContext, SessionView};
+use crate::interrupt;
 use crate::session::{Building, SqlNode};
 use crate::storage::entries::{Entries, Entry, Merge, Sorted};
 use crate::storage::entry::TableLayout;
@@ -42,6 +43,8 @@ pub struct Builder<'a> {
     node: &'a Arc<SqlNode>,
     table: &'a TableDesc,
     filled: Arc<Filled>,
+    /// Tells the sorting tasks of cancellation.
+    session: Arc<dyn SessionView>,
     destination: Destination,
     /// Bytes to collect.
     memory: usize,
@@ -255,6 +258,7 @@ impl<'a> Builder<'a> {
             runs: 0,
             under_way: VecDeque::new(),
             text: eval.text.clone(),
+            session: eval.session.clone(),
         }
     }
 
@@ -299,10 +303,11 @@ impl<'a> Builder<'a> {
         self.taken += self.next_rows as u64;
         (self.next_rows, self.next_bytes) = (0, 0);
         let (sender, outcome) = oneshot::channel();
-        let filled = self.filled.clone();
+        let (filled, session) = (self.filled.clone(), self.session.clone());
         let sort = move || {
+            let source = Box::new(move || session.check_cancel());
             // Whoever asked may be gone.
-            let _ = sender.send(filled.sort(&batches, first));
+            let _ = sender.send(interrupt::catch_on_worker(source, || filled.sort(&batches, first)));
         };
         let runtime = self.node.db().store().env().runtime.clone();
         let away = runtime.clone();

@@ -12,6 +12,7 @@ use super::{Context, Meters, Operator, Plan, PlanRef};
 use crate::batch::{Batch, Column};
 use crate::expr::{Program, datum, decides, truth};
 use crate::func::{Builtin, Comparison};
+use crate::interrupt;
 use crate::types::{Array, Datum, Type, TypeKind, hash, is_equal};
 use crate::{Result, SqlError, SqlState};
 
@@ -162,7 +163,8 @@ impl Subquery {
                 let types: Vec<Type> = operator.args.iter().map(|kind| Type::new(*kind)).collect();
                 let mut result = Some(*all);
                 for value in values {
-                    let value = operator.call(cx.eval, &types, &[left.clone(), value.clone()])?;
+                    let value =
+                        interrupt::catch(|| operator.call(cx.eval, &types, &[left.clone(), value.clone()]))?;
                     if decides(&mut result, truth(&value), !*all) {
                         break;
                     }
@@ -318,11 +320,13 @@ impl Operator for Apply {
                 read_row(&batch, i, &mut row);
                 if self.known.is_some() && batch.rows > 1 {
                     column.push(&self.remembered(&row, cx).await?);
+                    cx.check_cancel()?;
                     continue;
                 }
                 let left = plan.left.as_ref().map(|left| left.eval_row(cx.eval, &row)).transpose()?;
                 let value = plan.subquery.value(&mut self.once, left, &row, &self.meters, cx).await?;
                 column.push(&value);
+                cx.check_cancel()?;
             }
             batch.columns.push(Arc::new(column));
             Ok(Some(batch))

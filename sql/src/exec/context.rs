@@ -11,6 +11,7 @@ use crate::batch::{Batch, Column};
 use crate::catalog::Oid;
 use crate::expr::course::{Course, Wanted};
 use crate::expr::{Called, EvalContext, Program};
+use crate::interrupt;
 use crate::session::{Caller, Firing, Session, SqlNode};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
@@ -34,12 +35,12 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Fails once the statement is canceled.
+    /// Fails once the statement is canceled, has timed out or has exhausted the memory budget.
     pub fn check_cancel(&self) -> Result<()> {
         if self.cancel.is_canceled() {
             return Err(cairn_txn::TxnError::Canceled.into());
         }
-        Ok(())
+        interrupt::check()
     }
 
     /// Lets others run, between batches of work that does not wait by itself, and fails once the

@@ -8,6 +8,7 @@ use crate::batch::Column;
 use crate::expr::{Program, Scalar};
 use crate::func::Aggregate;
 use crate::func::aggregate::{Accumulator, Direction};
+use crate::interrupt;
 use crate::plan::aggregate::{AggregateFunction, Course, DefinedAggregate};
 use crate::types::{Datum, Type};
 use crate::{Result, SqlError, SqlState};
@@ -171,10 +172,10 @@ impl States {
         let (fold, states) = match self {
             States::BuiltIn(accumulator) => {
                 let args: Vec<&Column> = args.iter().map(Arc::as_ref).collect();
-                return match owners.is_empty() {
+                return interrupt::catch(|| match owners.is_empty() {
                     true => accumulator.update_one(cx.eval, &args, *rows, 0),
                     false => accumulator.update(cx.eval, &args, owners),
-                };
+                });
             }
             States::Defined(fold, states) => (fold, states),
         };
@@ -194,7 +195,7 @@ impl States {
     /// A group's value.
     pub async fn value(&mut self, group: usize, cx: &mut Context<'_>) -> Result<Datum> {
         match self {
-            States::BuiltIn(accumulator) => accumulator.finish(group),
+            States::BuiltIn(accumulator) => interrupt::catch(|| accumulator.finish(group)),
             States::Defined(fold, states) => fold.value(&states[group], cx).await,
         }
     }

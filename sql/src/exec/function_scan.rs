@@ -12,6 +12,7 @@ use crate::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
 use crate::expr::{Called, Program};
 use crate::func::table::Rows;
 use crate::func::{Builtin, TableFunction, Wait};
+use crate::interrupt;
 use crate::session::export_snapshot;
 use crate::types::{Datum, TypeKind};
 
@@ -138,7 +139,10 @@ impl Operator for FunctionScan {
             let mut columns: Vec<Column> = self.plan.kinds.iter().map(|k| Column::new(*k, 64)).collect();
             let (mut rows, mut bytes, mut row) = (0, 0, Vec::new());
             // What an array has once may stand in each of its places.
-            while rows < BATCH_ROWS && bytes < BATCH_BYTES && next_row(sources, &mut row)? {
+            while rows < BATCH_ROWS
+                && bytes < BATCH_BYTES
+                && interrupt::catch(|| next_row(sources, &mut row))?
+            {
                 bytes += row.iter().map(Datum::heap_size).sum::<usize>();
                 self.count += 1;
                 if self.plan.ordinality {

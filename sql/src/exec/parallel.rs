@@ -21,10 +21,11 @@ use super::access::Span;
 use super::decode::Decoder;
 use super::scan::Chunk;
 use super::sieve::Sieve;
-use crate::Result;
 use crate::batch::Batch;
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::session::SqlNode;
+use crate::{Result, SqlState};
 
 /// Rows that a part should have.
 const PART_ROWS: usize = 16_384;
@@ -35,6 +36,9 @@ const MOST_BYTES: usize = 4 << 20;
 
 /// Parts for each task, those included that are read and not taken yet.
 const PARTS_PER_TASK: usize = 3;
+
+/// Interrupt polls, normally one per [`interrupt::TICK`], after which a worker abandons a chunk.
+const MAX_WORKER_POLLS: u32 = 5;
 
 /// A scan by several tasks.
 pub struct ParallelScan {
@@ -160,7 +164,9 @@ impl ParallelScan {
             }
             let is_read = shared.is_read.notified();
             match shared.take() {
-                Work::Read(number, span) => shared.read(number, span).await,
+                Work::Read(number, span) => {
+                    shared.read(number, span, false).await;
+                }
                 Work::Wait => is_read.await,
                 Work::Nothing => return Ok(Next::End),
             }
@@ -180,7 +186,11 @@ async fn help(shared: Arc<Shared>) {
     loop {
         let is_open = shared.is_open.notified();
         match shared.take() {
-            Work::Read(number, span) => shared.read(number, span).await,
+            Work::Read(number, span) => {
+                if !shared.read(number, span, true).await {
+                    return;
+                }
+            }
             Work::Wait => is_open.await,
             Work::Nothing => return,
         }
@@ -231,17 +241,25 @@ impl Shared {
         Work::Read(number, Span { start: span.start, end })
     }
 
-    /// Reads a part.
-    async fn read(&self, number: u64, span: Span) {
+    /// Reads a part. Returns false if a worker has put the rest of it back and must stop.
+    ///
+    /// Workers share their threads with the whole node, so they leave slow filters to the session's
+    /// thread, where cancellation and the statement's timeout apply.
+    async fn read(&self, number: u64, span: Span, is_worker: bool) -> bool {
+        let mut continues = true;
         let mut batches = VecDeque::new();
         let (mut start, mut rows, mut bytes) = (span.start.clone(), 0, 0);
         let rest = loop {
-            let next = match self.read_chunk(&start, &span.end, &mut rows, &mut bytes) {
+            let next = match self.read_chunk(&start, &span.end, &mut rows, &mut bytes, is_worker) {
                 Ok((next, batch)) => {
                     if !batch.is_empty() {
                         batches.push_back(Ok((batch, next.as_ref().unwrap_or(&span.end).clone())));
                     }
                     next
+                }
+                Err(error) if is_worker && error.state() == SqlState::QUERY_CANCELED => {
+                    continues = false;
+                    break Some(start);
                 }
                 Err(error) => {
                     batches.push_back(Err(error));
@@ -270,6 +288,7 @@ impl Shared {
         }
         self.is_read.notify_one();
         self.is_open.notify_waiters();
+        continues
     }
 
     fn read_chunk(
@@ -278,12 +297,21 @@ impl Shared {
         end: &Bytes,
         rows: &mut usize,
         bytes: &mut usize,
+        is_worker: bool,
     ) -> Result<(Option<Bytes>, Batch)> {
         let mut chunk = Chunk::new(&self.taking.decoder, &self.taking.sieve, usize::MAX);
         let next = self.reader.scan(start, end, &mut |key, value| chunk.add(key, value))?;
         *rows += chunk.rows();
         *bytes += chunk.bytes();
-        Ok((next, chunk.finish(&self.eval)?))
+        if !is_worker {
+            return Ok((next, chunk.finish(&self.eval)?));
+        }
+        let mut polls = 0;
+        let time_limit = Box::new(move || {
+            polls += 1;
+            if polls > MAX_WORKER_POLLS { Err(cairn_txn::TxnError::Canceled.into()) } else { Ok(()) }
+        });
+        Ok((next, interrupt::catch_on_worker(time_limit, || chunk.finish(&self.eval))?))
     }
 }
 

@@ -16,6 +16,7 @@ use super::{Context, Meters, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::{BATCH_ROWS, Batch, Column};
 use crate::expr::Program;
+use crate::interrupt;
 use crate::types::TypeKind;
 
 /// A compiled sort key.
@@ -141,7 +142,7 @@ impl Sort {
                 continue;
             }
             let rows = kept.into_batch();
-            let mut order = self.order(&rows);
+            let mut order = interrupt::catch(|| Ok(self.order(&rows)))?;
             order.truncate(limit.unwrap_or(usize::MAX));
             if done && runs.is_empty() {
                 return Ok(Sorted::Memory { rows, order, next: 0 });
@@ -188,7 +189,10 @@ impl Sort {
     /// The rows' numbers in sorted order; equal rows keep theirs.
     fn order(&self, rows: &Batch) -> Vec<u32> {
         let mut order: Vec<u32> = (0..rows.rows as u32).collect();
-        order.sort_by(|a, b| compare(&self.columns, rows, *a as usize, rows, *b as usize));
+        order.sort_by(|a, b| {
+            interrupt::checkpoint();
+            compare(&self.columns, rows, *a as usize, rows, *b as usize)
+        });
         order
     }
 }

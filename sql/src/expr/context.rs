@@ -12,6 +12,7 @@ use crate::catalog::Oid;
 use crate::catalog::system::CatalogSource;
 use crate::exec::large_object::OpenObjects;
 use crate::func::{Told, Wait};
+use crate::interrupt;
 use crate::session::ConnectionInfo;
 use crate::types::{Datum, TextContext};
 use crate::{Result, SqlError};
@@ -197,6 +198,7 @@ impl EvalContext {
 
     /// Fails once the statement is canceled: functions that compute for long look now and then.
     pub fn check_cancel(&self) -> Result<()> {
+        interrupt::checkpoint();
         self.session.check_cancel()
     }
 

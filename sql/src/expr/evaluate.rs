@@ -11,6 +11,7 @@ use super::program::{AnyArray, Call, Computed, Node};
 use super::vector::check_value;
 use super::{Called, integer};
 use crate::func::{Builtin, Comparison, Kernel};
+use crate::interrupt;
 use crate::types::{Array, Datum, TextContext, Type, TypeKind, compare};
 use crate::{Result, SqlError, SqlState};
 
@@ -298,6 +299,7 @@ pub(super) fn any_array(any: &AnyArray, context: &EvalContext, left: &Datum, arr
     };
     let mut result = Some(any.all);
     for item in &array.items {
+        interrupt::checkpoint();
         let value = truth(&binary(any.operator, context, &any.types, left, item)?);
         if decides(&mut result, value, !any.all) {
             break;

@@ -14,6 +14,7 @@ use super::integer::{self, Operation};
 use super::{Called, Scalar, evaluate, vector};
 use crate::batch::{Batch, Column};
 use crate::func::{Builtin, Kernel, Volatility};
+use crate::interrupt;
 use crate::plpgsql::computed::Body;
 use crate::types::{Datum, Type, TypeKind, compare};
 use crate::{Result, SqlError, SqlState};
@@ -126,7 +127,7 @@ impl Program {
     pub fn compile(scalar: &Scalar) -> Result<Program> {
         let waits = scalar.calls_routines() || scalar.any(&mut |s| matches!(s, Scalar::Subquery { .. }));
         let around = Around { context: &EvalContext::planning(), locals: 0, waits };
-        let root = compile(scalar, 0, around)?;
+        let root = interrupt::catch(|| compile(scalar, 0, around))?;
         let calls_routines = scalar.calls_routines();
         let (volatile_calls, mut sequences) = (scalar.volatile_calls(), Vec::new());
         if volatile_calls > 0 {
@@ -164,7 +165,7 @@ impl Program {
     /// Evaluates over one row.
     #[inline]
     pub fn eval_row(&self, context: &EvalContext, row: &[Datum]) -> Result<Datum> {
-        evaluate::eval(&self.root, context, row).map(Cow::into_owned)
+        interruptibly(|| evaluate::eval(&self.root, context, row).map(Cow::into_owned))
     }
 
     /// The value, where the expression only computes with integers and parameters, and meets neither NULL nor an error.
@@ -179,18 +180,18 @@ impl Program {
     /// Evaluates over one row without copying a value that is there already.
     #[inline]
     pub fn eval_row_ref<'a>(&'a self, context: &'a EvalContext, row: &'a [Datum]) -> Result<Cow<'a, Datum>> {
-        evaluate::eval(&self.root, context, row)
+        interruptibly(|| evaluate::eval(&self.root, context, row))
     }
 
     /// Whether a predicate is true for a row (neither false nor NULL).
     #[inline]
     pub fn is_true(&self, context: &EvalContext, row: &[Datum]) -> Result<bool> {
-        evaluate::is_true(&self.root, context, row)
+        interruptibly(|| evaluate::is_true(&self.root, context, row))
     }
 
     /// Evaluates over the selected rows of a batch: one value for each, in order.
     pub fn eval(&self, context: &EvalContext, batch: &Batch) -> Result<Arc<Column>> {
-        vector::eval(&self.root, context, batch)
+        interruptibly(|| vector::eval(&self.root, context, batch))
     }
 
     /// Whether it may come to something else for the same row.
@@ -214,7 +215,12 @@ impl Program {
     /// row: `nextval` is told from `nextval` by which comes first.
     pub fn eval_all(programs: &[Program], context: &EvalContext, batch: &Batch) -> Result<Vec<Arc<Column>>> {
         if programs.iter().map(|p| p.volatile_calls).sum::<usize>() < 2 {
-            return programs.iter().map(|p| p.eval(context, batch)).collect();
+            return interrupt::catch(|| {
+                let columns = programs.iter().map(|p| p.eval(context, batch)).collect::<Result<Vec<_>>>()?;
+                // Many outputs may share one input column, which later operators copy for each.
+                interrupt::reserve(columns.iter().map(|column| column.string_bytes()).sum());
+                Ok(columns)
+            });
         }
         let mut columns: Vec<Column> = programs.iter().map(|p| Column::new(p.ty.kind, batch.len())).collect();
         let mut bytes = 0;
@@ -232,7 +238,7 @@ impl Program {
 
     /// The selected rows (physical numbers) for which a predicate is true.
     pub fn select(&self, context: &EvalContext, batch: &Batch) -> Result<Vec<u32>> {
-        vector::select(&self.root, context, batch)
+        interruptibly(|| vector::select(&self.root, context, batch))
     }
 
     /// Narrows a batch's selection to the rows for which a predicate is true.
@@ -240,6 +246,15 @@ impl Program {
         batch.selection = Some(self.select(context, batch)?);
         Ok(())
     }
+}
+
+/// Runs an evaluation. The checkpoint also covers the caller's loop over rows or expressions.
+#[inline]
+fn interruptibly<T>(evaluate: impl FnOnce() -> Result<T>) -> Result<T> {
+    interrupt::catch(|| {
+        interrupt::checkpoint();
+        evaluate()
+    })
 }
 
 /// Evaluates a constant expression (no columns): LIMIT, VALUES, index bounds.

@@ -2,6 +2,7 @@
 
 use super::Scalar;
 use crate::func::{Volatility, is_fixed};
+use crate::interrupt;
 use crate::types::{Datum, Type, TypeKind};
 
 impl Scalar {
@@ -12,6 +13,7 @@ impl Scalar {
 
     /// The expressions directly below, to change.
     pub fn children_mut(&mut self) -> Vec<&mut Scalar> {
+        interrupt::checkpoint();
         match self {
             Scalar::Const { .. }
             | Scalar::Column { .. }
@@ -38,6 +40,7 @@ impl Scalar {
 
     /// Whether `test` holds for this expression or one below it.
     pub fn any(&self, test: &mut impl FnMut(&Scalar) -> bool) -> bool {
+        interrupt::checkpoint();
         test(self) || self.children().into_iter().any(|child| child.any(test))
     }
 

@@ -13,6 +13,7 @@ use super::evaluate::{any_array, better, computed, datum, decides, in_set, outer
 use super::program::{AnyArray, Call, Computed, Node};
 use crate::batch::{Batch, Bitmap, Column, Decimals, Strings, Values};
 use crate::func::{Comparison, Kernel};
+use crate::interrupt;
 use crate::types::datetime::MICROS_PER_DAY;
 use crate::types::order::{compare_f64, trim_blank_bytes};
 use crate::types::{Array, Datum, TypeKind, compare};
@@ -169,6 +170,7 @@ fn kind_of(node: &Node) -> TypeKind {
 
 /// Evaluates a node. What needs room on the stack stands in functions of its own: this one recurses.
 fn evaluate(node: &Node, context: &EvalContext, batch: &Batch, rows: Rows<'_>) -> Result<Vector> {
+    interrupt::checkpoint();
     let at = Place { context, batch, rows };
     match node {
         Node::Const(value, _) => Ok(Vector::Const(value.clone())),

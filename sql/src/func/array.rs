@@ -6,6 +6,7 @@ use super::args::*;
 use super::string::{MAX_TEXT, check_length};
 use super::{Body, Builtin};
 use crate::expr::EvalContext;
+use crate::interrupt::{self, Interruptible};
 use crate::types::array::{Dimension, check_dimensions};
 use crate::types::builtin::{
     AnyArray, AnyCompatible, AnyCompatibleArray, AnyElement, Bool, Int4, Int4Array, Text, TextArray,
@@ -20,7 +21,7 @@ const DATA_EXCEPTION: SqlState = SqlState(*b"22000");
 pub(super) const MAX_ITEMS: usize = MAX_TEXT / size_of::<Datum>();
 
 pub(super) fn shaped(element: TypeKind, items: Vec<Datum>, shape: &[Dimension]) -> Datum {
-    Datum::Array(Array::shaped(element, items, shape).into())
+    Datum::Array(Array::shaped(element, items, shape).into()).within_budget()
 }
 
 fn optional(value: Option<i32>) -> Result<Datum> {
@@ -50,6 +51,7 @@ fn joined(context: &EvalContext, list: &Array, separator: &str, null: Option<&st
     let mut out = String::new();
     let mut first = true;
     for item in &list.items {
+        interrupt::checkpoint();
         let shown = text_of(item, Type::new(list.element), &context.text);
         let Some(shown) = shown.as_deref().or(null) else { continue };
         if !first {
@@ -68,9 +70,9 @@ pub(super) fn string_to_array(args: &[Datum]) -> Result<Datum> {
     let item = |part: &str| if Some(part) == null { Datum::Null } else { Datum::text(part) };
     let items = match args[1].as_str() {
         _ if source.is_empty() => Vec::new(),
-        None => source.chars().map(|c| item(c.encode_utf8(&mut [0; 4]))).collect(),
+        None => source.chars().interruptible().map(|c| item(c.encode_utf8(&mut [0; 4]))).collect(),
         Some("") => vec![item(source)],
-        Some(separator) => source.split(separator).map(item).collect(),
+        Some(separator) => source.split(separator).interruptible().map(item).collect(),
     };
     Ok(Datum::array(Text, items))
 }
@@ -209,6 +211,7 @@ fn concatenated(a: &Datum, b: &Datum) -> Result<Datum> {
             "Arrays of {left} and {right} dimensions are not compatible for concatenation."
         ));
     }
+    interrupt::reserve((x.items.len() + y.items.len()) * size_of::<Datum>());
     Ok(shaped(x.element, x.items.iter().chain(&y.items).cloned().collect(), &shape))
 }
 
@@ -221,7 +224,7 @@ fn positions(args: &[Datum]) -> Result<impl Iterator<Item = i32>> {
         return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
     }
     let lower = shape.first().map_or(1, |dimension| dimension.lower);
-    let numbered = (lower..).zip(&list.items);
+    let numbered = (lower..=i32::MAX).zip(&list.items);
     Ok(numbered.filter(|(_, item)| is_equal(item, &args[1], list.element)).map(|(at, _)| at))
 }
 
@@ -261,7 +264,7 @@ fn replaced(args: &[Datum]) -> Result<Datum> {
     }
     let list = array(&args[0]);
     let new = |item: &Datum| if is_equal(item, &args[1], list.element) { &args[2] } else { item }.clone();
-    Ok(list.with_items(list.element, list.items.iter().map(new).collect()))
+    Ok(list.with_items(list.element, list.items.iter().map(new).collect()).within_budget())
 }
 
 fn filled(ty: Type, args: &[Datum]) -> Result<Datum> {
@@ -291,6 +294,7 @@ fn filled(ty: Type, args: &[Datum]) -> Result<Datum> {
         let message = format!("array size exceeds the maximum allowed ({MAX_ITEMS})");
         return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
     };
+    interrupt::reserve(count * size_of::<Datum>());
     Ok(shaped(ty.kind, vec![args[0].clone(); count], &shape))
 }
 
@@ -309,7 +313,12 @@ impl<'a> Members<'a> {
         let places = is_much.then(|| {
             let mut places = HashTable::with_capacity(list.items.len());
             for (place, item) in list.items.iter().enumerate().filter(|(_, item)| !item.is_null()) {
-                places.insert_unique(hash(item, kind), place, |place| hash(&list.items[*place], kind));
+                interrupt::checkpoint();
+                // Inserting duplicates would make the probe sequences quadratic.
+                let is_same = |other: &usize| is_equal(&list.items[*other], item, kind);
+                places
+                    .entry(hash(item, kind), is_same, |place| hash(&list.items[*place], kind))
+                    .or_insert(place);
             }
             places
         });
@@ -317,6 +326,7 @@ impl<'a> Members<'a> {
     }
 
     fn has(&self, item: &Datum) -> bool {
+        interrupt::checkpoint();
         let Array { items, element, .. } = self.list;
         match &self.places {
             _ if item.is_null() => false,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::args::*;
 use super::{Body, Builtin, CastContext};
+use crate::interrupt::Interruptible;
 use crate::types::bits::{Bits, LENGTH_MISMATCH};
 use crate::types::builtin::{Bit, Int4, Int8, VarBit};
 use crate::types::{Datum, TypeKind};
@@ -77,7 +78,9 @@ fn position(needle: &Bits, haystack: &Bits) -> i32 {
         return 0;
     }
     let places = 0..=(haystack.length as i64 - needle.length as i64);
-    let is_at = |at: &i64| (0..needle.length).all(|i| haystack.get(*at as usize + i) == needle.get(i));
+    let is_at = |at: &i64| {
+        (0..needle.length).interruptible().all(|i| haystack.get(*at as usize + i) == needle.get(i))
+    };
     places.into_iter().find(is_at).map_or(0, |at| at as i32 + 1)
 }
 

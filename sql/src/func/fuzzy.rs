@@ -2,6 +2,7 @@
 
 use super::args::*;
 use super::{Body, Builtin};
+use crate::interrupt::Interruptible;
 use crate::types::Datum;
 use crate::types::builtin::{Int4, Text};
 use crate::{Result, SqlError, SqlState};
@@ -23,7 +24,7 @@ fn soundex(text: &str) -> String {
     let bytes = text.as_bytes();
     let Some(start) = bytes.iter().position(u8::is_ascii_alphabetic) else { return String::new() };
     let mut code = String::from(char::from(bytes[start].to_ascii_uppercase()));
-    for pair in bytes[start..].windows(2) {
+    for pair in bytes[start..].windows(2).interruptible() {
         let digit = sound(pair[1]);
         if pair[1].is_ascii_alphabetic() && digit != sound(pair[0]) && digit != b'0' && code.len() < 4 {
             code.push(char::from(digit));
@@ -43,7 +44,7 @@ fn difference(args: &[Datum]) -> i32 {
 
 /// The least cost of making one text the other by inserting, deleting and replacing characters.
 fn distance(args: &[Datum], costs: &[Datum]) -> Result<i32> {
-    let [from, to] = [&args[0], &args[1]].map(|arg| text(arg).chars().collect::<Vec<char>>());
+    let [from, to] = [&args[0], &args[1]].map(|arg| text(arg).chars().take(MOST + 1).collect::<Vec<char>>());
     if from.len() > MOST || to.len() > MOST {
         let message = format!("levenshtein argument exceeds maximum length of {MOST} characters");
         return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));

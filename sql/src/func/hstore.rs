@@ -7,6 +7,7 @@ use super::json::field_names;
 use super::table::{Rows, TableFunction};
 use super::{Body, Builtin, CastContext};
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::types::array::Dimension;
 use crate::types::builtin::{AnyElement, Bool, Hstore, Json, Jsonb, Record, Text, TextArray};
 use crate::types::hstore::{Hstore as Pairs, Pair};
@@ -65,7 +66,10 @@ fn exists_all(a: &[Datum]) -> Result<Datum> {
 
 fn without(of: &Datum, is_dropped: impl Fn(&Pair) -> bool) -> Result<Datum> {
     let mut of = pairs(of)?;
-    of.pairs.retain(|pair| !is_dropped(pair));
+    of.pairs.retain(|pair| {
+        interrupt::checkpoint();
+        !is_dropped(pair)
+    });
     Ok(Datum::text(of.to_string()))
 }
 
@@ -230,6 +234,7 @@ fn is_number(text: &str) -> bool {
 fn document(of: &Datum, guesses: bool) -> Result<String> {
     let mut out = vec![b'{'];
     for (i, (key, text)) in pairs(of)?.pairs.iter().enumerate() {
+        interrupt::checkpoint();
         out.extend_from_slice(if i > 0 { b", " } else { b"" });
         json::write_string(key, &mut out);
         out.extend_from_slice(b": ");

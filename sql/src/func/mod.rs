@@ -52,6 +52,7 @@ pub mod window;
 mod word;
 
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::types::{Datum, Repr, Type, TypeKind};
 use crate::{Result, SqlError};
 
@@ -273,6 +274,7 @@ impl Builtin {
         if self.strict && args.iter().any(Datum::is_null) {
             return Ok(Datum::Null);
         }
+        interrupt::checkpoint();
         match self.body {
             Body::Plain(f) => f(args),
             Body::Context(f) => f(context, args),

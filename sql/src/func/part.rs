@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::args::*;
 use super::array::{MAX_ITEMS, place, shaped};
 use super::{Body, Builtin};
+use crate::interrupt;
 use crate::types::array::Dimension;
 use crate::types::builtin::{self, Any, AnyArray, AnyElement, Int4, Int4Array, Record};
 use crate::types::{Array, Datum, TypeKind};
@@ -28,6 +29,7 @@ fn check_count(count: usize) -> Result<()> {
         let message = format!("array size exceeds the maximum allowed ({MAX_ITEMS})");
         return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
     }
+    interrupt::reserve(count * size_of::<Datum>());
     Ok(())
 }
 

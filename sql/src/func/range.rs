@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::args::text;
 use super::table::TableFunction;
 use super::{Body, Builtin, CastContext};
+use crate::interrupt;
 use crate::types::builtin::{AnyElement, AnyMultirange, AnyRange, Bool, Text};
 use crate::types::range::{Bound, Range, joined};
 use crate::types::{Datum, Multirange, TypeKind, builtin};
@@ -93,6 +94,7 @@ fn end_value(value: &Datum, is_upper: bool) -> Result<Datum> {
 fn without(from: &[Range], others: &[Range]) -> Vec<Range> {
     let mut left = from.to_vec();
     for other in others {
+        interrupt::checkpoint();
         let parts = left.iter().flat_map(|range| <[Range; 2]>::from(range.without(other)));
         // An empty one would become two with each of the others.
         left = parts.filter(|range| range.bounds.is_some()).collect();

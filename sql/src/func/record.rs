@@ -27,7 +27,8 @@ pub static NAMED_ROW: Builtin = Builtin::new(
     Record,
     Body::Typed(|_, types, a| {
         let fields = types.iter().zip(a).skip(1).map(|(ty, value)| (ty.kind, value.clone())).collect();
-        Ok(Datum::Record(Arc::new(types::Record { fields, names: Some(array(&a[0]).clone()) })))
+        Ok(Datum::Record(Arc::new(types::Record { fields, names: Some(array(&a[0]).clone()) }))
+            .within_budget())
     }),
 )
 .stable()

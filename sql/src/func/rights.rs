@@ -9,6 +9,7 @@ use crate::catalog::dependency::Part;
 use crate::catalog::privilege::{Granted, Rights, default_list};
 use crate::catalog::system;
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::types::builtin::{Bool, Int2, Name, Text};
 use crate::types::{Datum, TypeKind};
 use crate::{Result, SqlError, SqlState};
@@ -91,6 +92,7 @@ fn explode(c: &EvalContext, list: &Datum) -> Result<Rows> {
     let roles = source(c)?.roles();
     let mut rows = Vec::new();
     for item in &array(list).items {
+        interrupt::checkpoint();
         if item.is_null() {
             let message = "ACL arrays must not contain null values";
             return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message));
@@ -123,6 +125,7 @@ fn has_rights(
     let Some((rights, grantable)) = source(c)?.rights(role, object, part) else { return Ok(Datum::Null) };
     let mut has = false;
     for wanted in wanted.split(',') {
+        interrupt::checkpoint();
         let upper = wanted.trim().to_uppercase();
         let (name, all) = match upper.strip_suffix(" WITH GRANT OPTION") {
             Some(name) => (name, grantable),

@@ -6,6 +6,7 @@ use super::datetime::series;
 use crate::Result;
 use crate::catalog::system::partition;
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::parse::keyword;
 use crate::types::TypeKind;
 use crate::types::builtin::{AnyArray, AnyElement, Bool, Int4, Int8, Text, Timestamp, TimestampTz};
@@ -51,7 +52,7 @@ impl TableFunction {
         if !self.sees_null && args.iter().any(Datum::is_null) {
             return Ok(Box::new(std::iter::empty()));
         }
-        (self.body)(context, args)
+        interrupt::catch(|| (self.body)(context, args))
     }
 }
 

@@ -6,6 +6,7 @@ use super::args::*;
 use super::{Body, Builtin};
 use crate::Result;
 use crate::expr::EvalContext;
+use crate::interrupt::{self, Interruptible};
 use crate::types::builtin::{Bool, Float4, Text, TextArray};
 use crate::types::letters::lower;
 use crate::types::{Datum, TypeKind};
@@ -22,13 +23,14 @@ pub type Trigram = [char; 3];
 /// The words of a text, in lower case.
 fn words(text: &str) -> impl Iterator<Item = Vec<char>> {
     let words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
-    words.map(|word| word.chars().map(lower).collect())
+    words.map(|word| word.chars().interruptible().map(lower).collect())
 }
 
 fn of_word(word: &[char], begins: bool, ends: bool, found: &mut Vec<Trigram>) {
     let mut letters = if begins { vec![' ', ' '] } else { Vec::new() };
     letters.extend_from_slice(word);
     letters.extend(ends.then_some(' '));
+    interrupt::reserve(letters.len() * size_of::<Trigram>());
     found.extend(letters.windows(3).map(|three| [three[0], three[1], three[2]]));
 }
 
@@ -41,7 +43,10 @@ fn sequence(text: &str) -> Vec<Trigram> {
 
 /// The trigrams of a text.
 pub fn trigrams(text: &str) -> BTreeSet<Trigram> {
-    sequence(text).into_iter().collect()
+    // `collect` would sort the whole sequence, which cannot be interrupted.
+    let mut set = BTreeSet::new();
+    set.extend(sequence(text).into_iter().interruptible());
+    set
 }
 
 /// Trigrams that every text has which matches a pattern of LIKE.
@@ -51,6 +56,7 @@ pub fn of_pattern(pattern: &str) -> BTreeSet<Trigram> {
     let (mut word, mut begins) = (Vec::new(), true);
     let mut characters = pattern.chars();
     while let Some(c) = characters.next() {
+        interrupt::checkpoint();
         let (c, is_wild) = match c {
             '%' | '_' => (c, true),
             '\\' => (characters.next().unwrap_or('\\'), false),
@@ -90,6 +96,7 @@ fn greatest(c: &EvalContext, wanted: &BTreeSet<Trigram>, pieces: &[&[Trigram]]) 
         let (mut part, mut common) = (BTreeSet::new(), 0);
         for piece in &pieces[from..] {
             for trigram in *piece {
+                interrupt::checkpoint();
                 common += usize::from(part.insert(*trigram) && wanted.contains(trigram));
             }
             best = best.max(share(common, wanted.len(), part.len()));

@@ -11,6 +11,7 @@ use unicode_normalization::char::is_combining_mark;
 
 use super::args::*;
 use super::{Body, Builtin};
+use crate::interrupt::Interruptible;
 use crate::types::Datum;
 use crate::types::builtin::Text;
 use crate::{Result, SqlError, SqlState};
@@ -95,7 +96,7 @@ fn unaccent(text: &str) -> Datum {
         return Datum::text(text);
     }
     let mut out = String::with_capacity(text.len());
-    text.chars().for_each(|c| put(c, &mut out));
+    text.chars().interruptible().for_each(|c| put(c, &mut out));
     Datum::text(out)
 }
 

@@ -49,6 +49,7 @@ use smallvec::SmallVec;
 
 use crate::ast::{Expr, ExprKind, Ident, ObjectName, Query, Statement, TypeName};
 use crate::error::{Result, SqlError, SqlState};
+use crate::interrupt;
 use lex::{Kind, Token};
 use view::IntoClause;
 
@@ -73,12 +74,12 @@ pub struct Parsed {
 
 /// Parses a query string: any number of statements. Positions count from the string's beginning.
 pub fn parse(sql: &str) -> Result<Vec<Parsed>> {
-    parse_statements(Parser::new(sql)?)
+    interrupt::catch(|| parse_statements(Parser::new(sql)?))
 }
 
 /// The same in a database: names of what others hold are refused.
 pub fn parse_in(database: &str, sql: &str) -> Result<Vec<Parsed>> {
-    parse_statements(Parser { database: Some(database), ..Parser::new(sql)? })
+    interrupt::catch(|| parse_statements(Parser { database: Some(database), ..Parser::new(sql)? }))
 }
 
 fn parse_statements(mut parser: Parser<'_>) -> Result<Vec<Parsed>> {
@@ -252,6 +253,10 @@ impl<'a> Parser<'a> {
 
     fn advance(&mut self) -> Result<Token> {
         let token = self.token;
+        // A session that is out of memory must still be able to parse ROLLBACK or DEALLOCATE.
+        if token.end > 4096 {
+            interrupt::checkpoint();
+        }
         self.previous_end = token.end;
         self.token =
             if self.ahead.is_empty() { lex::scan(self.sql, token.end)? } else { self.ahead.remove(0) };

@@ -36,6 +36,7 @@ use crate::bind::{Binder, Bound, Changes};
 use crate::catalog::{CatalogReader, Oid, TableDesc};
 use crate::expr::{EvalContext, Scalar};
 use crate::expr::{SequenceRef, collect_sequences};
+use crate::interrupt;
 use crate::optimize::{direct, optimize, walk};
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{Assignment, MergeAction, Node};
@@ -259,6 +260,11 @@ pub fn with_stack<T>(plan: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(STACK, 2 * STACK, plan)
 }
 
+/// Runs planning code with enough stack ([`with_stack`]), and lets interrupts stop it.
+pub fn with_limits<T>(plan: impl FnOnce() -> Result<T>) -> Result<T> {
+    with_stack(|| interrupt::catch(plan))
+}
+
 /// Binds and optimizes `statement`. `parameter_types` holds the types a client gave (`None`: to be
 /// determined from the context); the plan tells what they became.
 pub fn plan(
@@ -267,7 +273,7 @@ pub fn plan(
     parameter_types: &[Option<Type>],
     settings: &PlanSettings,
 ) -> Result<Planned> {
-    with_stack(|| {
+    with_limits(|| {
         let mut binder = Binder::new(catalog, settings, parameter_types);
         let (kind, plan) = match binder.statement(statement)? {
             Bound::Query(kind, plan) => (kind, plan),
@@ -284,8 +290,8 @@ pub fn plan_view(
     settings: &PlanSettings,
 ) -> Result<Arc<QueryPlan>> {
     let mut binder = Binder::new(catalog, settings, &[]);
-    let plan = binder.view_alone(view)?;
-    match finish(binder, catalog, QueryKind::Select, plan, settings, false)? {
+    let plan = with_limits(|| binder.view_alone(view))?;
+    match with_limits(|| finish(binder, catalog, QueryKind::Select, plan, settings, false))? {
         Planned::Query(plan) => Ok(plan),
         Planned::Utility(_) => unreachable!("it is a query"),
     }

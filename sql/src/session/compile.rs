@@ -13,6 +13,7 @@ use crate::catalog::cache::CatalogView;
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
 use crate::ddl::SchemaChanges;
+use crate::memory::thread_balance;
 use crate::plan::needs::Needs;
 use crate::plan::{self, PlanSettings, Planned, RowSecurity};
 use crate::role::Role;
@@ -171,6 +172,7 @@ impl Session {
             return Ok(compiled);
         }
         let none: Arc<[Datum]> = Arc::new([]);
+        let before = thread_balance();
         let planned = self.plan_with(statement, types, &none)?;
         if let Some(query) = planned.query() {
             self.check_rights(&query.needs)?;
@@ -181,7 +183,7 @@ impl Session {
         if let Some(key) = key
             && let Some(plans) = self.plans_at(version).filter(|_| cacheable)
         {
-            plans.put(key.clone(), compiled.clone());
+            plans.put(key.clone(), compiled.clone(), (thread_balance() - before).max(0).cast_unsigned());
         }
         Ok(compiled)
     }

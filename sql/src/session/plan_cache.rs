@@ -254,6 +254,8 @@ pub struct PlanCache {
 struct Plans {
     version: u64,
     by_key: HashMap<PlanKey, Arc<Compiled>>,
+    /// Memory of the plans that were added since the cache was last emptied.
+    bytes: usize,
 }
 
 impl PlanCache {
@@ -263,18 +265,26 @@ impl PlanCache {
         if plans.version == version { plans.by_key.get(key).cloned() } else { None }
     }
 
-    /// Keeps a plan.
-    pub fn put(&self, key: PlanKey, compiled: Arc<Compiled>) {
+    /// Keeps a plan that occupies `bytes`. Plans may hold large constants and outlive their session, so
+    /// the cache is limited to an eighth of the memory budget.
+    pub fn put(&self, key: PlanKey, compiled: Arc<Compiled>, bytes: usize) {
+        let (bytes, max_bytes) =
+            (bytes + key.text.len() + key.environment.len(), crate::memory::budget() / 8);
         let mut plans = self.plans.lock();
-        if compiled.version < plans.version {
+        if compiled.version < plans.version || bytes > max_bytes {
             return;
         }
         let mut gone = HashMap::new();
-        if compiled.version > plans.version || plans.by_key.len() >= CAPACITY {
+        if compiled.version > plans.version
+            || plans.by_key.len() >= CAPACITY
+            || plans.bytes + bytes > max_bytes
+        {
+            plans.bytes = 0;
             gone = std::mem::take(&mut plans.by_key);
             plans.version = compiled.version;
         }
         plans.by_key.insert(key, compiled);
+        plans.bytes += bytes;
         // Nobody has to wait until they are dropped.
         drop(plans);
         drop(gone);

@@ -15,6 +15,7 @@ use crate::ast::{self, Movement, Statement};
 use crate::batch::Batch;
 use crate::exec::{Memory, Operator};
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::parse;
 use crate::plan::plain::is_plain_type;
 use crate::plan::{OutputColumn, Planned, Utility};
@@ -163,7 +164,7 @@ pub(super) fn read_text(bytes: &[u8], ty: Type, text: &TextContext) -> Result<Da
     let input = std::str::from_utf8(bytes).map_err(|_| {
         SqlError::new(SqlState::CHARACTER_NOT_IN_REPERTOIRE, "invalid byte sequence for encoding \"UTF8\"")
     })?;
-    parse_text(input, ty, text)
+    interrupt::catch(|| parse_text(input, ty, text))
 }
 
 /// The format of item `i`: none given means text, one stands for all.
@@ -366,9 +367,9 @@ impl Session {
             let ty = Type::new(ty.kind);
             params.push(match (value, format_at(parameter_formats, i)) {
                 (None, _) => Datum::Null,
-                (Some(bytes), Format::Binary) => {
-                    read_binary(&encoding.binary(bytes, ty.kind, Way::In, &text)?, ty, &text)?
-                }
+                (Some(bytes), Format::Binary) => interrupt::catch(|| {
+                    read_binary(&encoding.binary(bytes, ty.kind, Way::In, &text)?, ty, &text)
+                })?,
                 (Some(bytes), Format::Text) => read_text(&encoding.text(bytes, Way::In)?, ty, &text)?,
             });
         }
@@ -516,6 +517,7 @@ impl Session {
     }
 
     /// In a failed transaction only its end is accepted.
+    /// Also fails with 53200 if the session has exhausted the memory budget.
     pub(super) fn check_not_failed(&self, statement: &Statement) -> Result<()> {
         let ends = matches!(
             statement,
@@ -527,7 +529,10 @@ impl Session {
                 "current transaction is aborted, commands ignored until end of transaction block",
             ));
         }
-        Ok(())
+        // Prepared statements, portals and settings accumulate without passing any other check.
+        let frees_memory = ends
+            || matches!(statement, Statement::Deallocate(_) | Statement::Close(_) | Statement::Discard(_));
+        if frees_memory { Ok(()) } else { crate::memory::check(0) }
     }
 }
 

@@ -344,12 +344,7 @@ impl Session {
             self.journal.clear();
             self.effects.lock().end();
         }
-        let now = self.node.db().store().env().clock.wall_micros();
-        {
-            let mut effects = self.effects.lock();
-            effects.drawn.begin(Vec::new());
-            effects.began = Some(now);
-        }
+        self.effects.lock().drawn.begin(Vec::new());
         self.statement_time = None;
         self.journal.in_block = self.in_block();
         self.journal.running = act;

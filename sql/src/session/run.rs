@@ -15,6 +15,7 @@ use crate::batch::Batch;
 use crate::catalog::sequence::set_position;
 use crate::exec::{Context, Memory, Meters, Operator};
 use crate::expr::{EvalContext, SessionView};
+use crate::interrupt;
 use crate::parse;
 use crate::plan::{Planned, QueryKind, QueryPlan};
 use crate::types::{Datum, TextContext, Type, TypeKind, parse_text};
@@ -145,7 +146,7 @@ impl Session {
         for ((kind, value), ty) in print.constants.into_iter().zip(&plan.parameter_types) {
             params.push(match (kind, &value) {
                 (TypeKind::Unknown | TypeKind::Numeric, Datum::Text(input)) => {
-                    match parse_text(input, Type::new(ty.kind), &text) {
+                    match interrupt::catch(|| parse_text(input, Type::new(ty.kind), &text)) {
                         Ok(value) => value,
                         Err(_) => return Ok(None),
                     }

@@ -76,9 +76,6 @@ pub struct Effects {
     pub announced: Vec<Message>,
     /// What functions have got from outside of the database.
     pub drawn: Drawn,
-    /// When what the client waits for began, by the clock. The time that functions see may be an earlier one: that of a cursor, or
-    /// of a statement that runs again with its transaction.
-    pub began: Option<u64>,
     /// The large objects that the transaction has opened.
     pub objects: Arc<Mutex<OpenObjects>>,
     /// What the event trigger is told that runs.
@@ -330,11 +327,7 @@ impl SessionView for View {
         if self.cancel.is_canceled() {
             return Err(TxnError::Canceled.into());
         }
-        // While a function computes nothing else runs on the connection's thread, no timer either.
-        let (timeout, began) = (self.settings.timeout("statement_timeout"), self.effects.lock().began);
-        let (Some(timeout), Some(began)) = (timeout, began) else { return Ok(()) };
-        let runs = self.node.db().store().env().clock.wall_micros().saturating_sub(began);
-        if u128::from(runs) > timeout.as_micros() { Err(SqlError::statement_timeout()) } else { Ok(()) }
+        Ok(())
     }
 
     fn warn(&self, message: String) {

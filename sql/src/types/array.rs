@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::context::TextContext;
 use super::text::BLANKS;
 use super::{Array, Datum, Type, TypeKind, parse_text, write_text};
+use crate::interrupt::{self, Interruptible};
 use crate::{Result, SqlError, SqlState};
 
 /// Most dimensions of an array.
@@ -56,7 +57,7 @@ impl Array {
         };
         let size = self.items.len() / first.length as usize;
         let part = |items: &[Datum]| Datum::Array(Array::shaped(self.element, items.to_vec(), inner).into());
-        self.items.chunks(size).map(part).collect()
+        self.items.chunks(size).interruptible().map(part).collect()
     }
 
     /// An array of the same dimensions.
@@ -67,7 +68,7 @@ impl Array {
     /// What ARRAY\[…] makes of its items: arrays become parts of one that has a dimension more.
     pub fn of_items(element: TypeKind, items: Vec<Datum>) -> Result<Datum> {
         if !items.iter().any(|item| matches!(item, Datum::Array(_))) {
-            return Ok(Datum::array(element, items));
+            return Ok(Datum::array(element, items).within_budget());
         }
         let different = || {
             let message = "multidimensional arrays must have array expressions with matching dimensions";
@@ -82,12 +83,13 @@ impl Array {
             if *inner.get_or_insert_with(|| own.clone()) != own {
                 return Err(different());
             }
+            interrupt::reserve(size_of_val(parts));
             all.extend_from_slice(parts);
         }
         let mut shape = vec![Dimension::new(items.len())];
         shape.extend(inner.unwrap_or_default());
         check_dimensions(shape.len())?;
-        Ok(Datum::Array(Arc::new(Array::shaped(element, all, &shape))))
+        Ok(Datum::Array(Arc::new(Array::shaped(element, all, &shape))).within_budget())
     }
 
     /// What `array_agg` and ARRAY(SELECT …) make of values of a type: arrays, which must be alike, become parts of one.
@@ -205,6 +207,7 @@ fn quote(start: usize, between: u8, out: &mut Vec<u8>) {
     let text = out.split_off(start);
     out.push(b'"');
     for b in text {
+        interrupt::checkpoint();
         if matches!(b, b'"' | b'\\') {
             out.push(b'\\');
         }
@@ -329,6 +332,7 @@ impl Reader<'_> {
             };
         }
         loop {
+            interrupt::checkpoint();
             self.rest = self.rest.trim_start_matches(BLANKS);
             if let Some(after) = self.rest.strip_prefix('{') {
                 if self.leaves.is_some_and(|leaves| leaves <= depth) {
@@ -380,6 +384,7 @@ fn take_item<'a>(input: &str, text: &'a str, between: char) -> Result<(String, b
     let mut kept = 0;
     let mut characters = text.char_indices();
     while let Some((at, c)) = characters.next() {
+        interrupt::checkpoint();
         match c {
             '\\' => {
                 let (_, c) = characters.next().ok_or_else(|| malformed(input, "Unexpected end of input."))?;

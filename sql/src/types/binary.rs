@@ -13,6 +13,7 @@ use super::{
     Array, Datum, Interval, Record, Repr, TextContext, Type, TypeKind, datetime, geometry, json, jsonpath,
     modifier, numeric, range, search, word,
 };
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// Stands before the text of jsonb and jsonpath.
@@ -31,6 +32,7 @@ fn versioned<'a>(input: &'a [u8], name: &str) -> Result<&'a str> {
 
 /// Appends the binary form of a value that is not NULL (nothing for NULL).
 pub fn write_binary(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<u8>) {
+    interrupt::checkpoint();
     match value {
         Datum::Null => {}
         Datum::Bool(v) => out.push((*v).into()),
@@ -120,6 +122,7 @@ fn write_array(array: &Array, kind: TypeKind, context: &TextContext, out: &mut V
         int(dimension.lower, out);
     }
     for item in &array.items {
+        interrupt::checkpoint();
         let at = out.len();
         int(-1, out);
         if !item.is_null() {
@@ -318,6 +321,7 @@ fn read_array(input: &[u8], array_kind: TypeKind, element: Type, context: &TextC
     // Each element takes four bytes at least: a lying count cannot reserve much.
     let mut items = Vec::with_capacity(count.min(rest_len(input)));
     for _ in 0..count {
+        interrupt::checkpoint();
         let len = i32::from_be_bytes(fixed(take(4)?)?);
         items.push(match len {
             -1 => Datum::Null,
@@ -339,6 +343,7 @@ fn read_array(input: &[u8], array_kind: TypeKind, element: Type, context: &TextC
 fn write_record(record: &Record, context: &TextContext, out: &mut Vec<u8>) {
     out.extend_from_slice(&(record.fields.len() as i32).to_be_bytes());
     for (kind, value) in &record.fields {
+        interrupt::checkpoint();
         out.extend_from_slice(&kind.oid().to_be_bytes());
         let at = out.len();
         out.extend_from_slice(&(-1i32).to_be_bytes());

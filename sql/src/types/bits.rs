@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use crate::interrupt::{self, Interruptible};
 use crate::{Result, SqlError, SqlState};
 
 /// A string of bits, the first one in the highest place of the first byte; unused places are zero.
@@ -27,6 +28,7 @@ impl Bits {
         let mut all = Bits::zeroes(0);
         for bit in bits {
             if all.length.is_multiple_of(8) {
+                interrupt::checkpoint();
                 all.bytes.push(0);
             }
             all.length += 1;
@@ -64,7 +66,7 @@ impl Bits {
 
     /// All bits.
     pub fn iter(&self) -> impl Iterator<Item = bool> + '_ {
-        (0..self.length).map(|i| self.get(i))
+        (0..self.length).interruptible().map(|i| self.get(i))
     }
 
     /// Cut to a length, or with zeroes behind.
@@ -117,6 +119,7 @@ pub fn parse(input: &str) -> Result<Bits> {
     };
     let mut bits = Vec::with_capacity(digits.len());
     for c in digits.chars() {
+        interrupt::checkpoint();
         let Some(digit) = c.to_digit(radix) else {
             let kind = if radix == 16 { "hexadecimal" } else { "binary" };
             return Err(SqlError::new(

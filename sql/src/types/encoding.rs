@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use super::binary::{insufficient, utf8};
 use super::{Repr, TextContext, TypeKind, range};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// An encoding, with PostgreSQL's number.
@@ -162,6 +163,7 @@ impl Encoding {
         let mut out = rest.split_off(..head).ok_or_else(insufficient)?.to_vec();
         let mut fields = context.fields(kind).map(|fields| fields.iter());
         while !rest.is_empty() {
+            interrupt::checkpoint();
             let mut part = Some(kind.element().unwrap_or(TypeKind::Text));
             if kind.repr() == Repr::Record {
                 let oid = number(&mut rest)?;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use super::text::{BLANKS, invalid_syntax};
 use super::{Datum, TypeKind, builtin, float};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// Coordinates that differ by less are the same.
@@ -57,6 +58,7 @@ pub fn write(numbers: &[f64], kind: TypeKind, digits: i32, out: &mut Vec<u8>) {
 
 fn write_points(numbers: &[f64], digits: i32, out: &mut Vec<u8>) {
     for (i, point) in numbers.chunks_exact(2).enumerate() {
+        interrupt::checkpoint();
         out.extend_from_slice(if i > 0 { b",(" } else { b"(" });
         float::write_f64(point[0], digits, out);
         out.push(b',');

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// A key and its text; `None` is NULL.
@@ -17,7 +18,10 @@ pub struct Hstore {
 impl Hstore {
     /// Of some pairs; where several have a key, the first counts.
     pub fn new(mut pairs: Vec<Pair>) -> Hstore {
-        pairs.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+        pairs.sort_by(|(a, _), (b, _)| {
+            interrupt::checkpoint();
+            (a.len(), a).cmp(&(b.len(), b))
+        });
         pairs.dedup_by(|later, first| later.0 == first.0);
         Hstore { pairs }
     }
@@ -33,6 +37,7 @@ impl Hstore {
         let mut reader = Reader { text: input, at: 0 };
         let mut pairs = Vec::new();
         while let Some((key, _)) = reader.word('=')? {
+            interrupt::checkpoint();
             reader.expect('=')?;
             reader.expect_at_once('>')?;
             let (text, is_quoted) = reader.word(',')?.ok_or_else(|| reader.unexpected())?;
@@ -94,6 +99,7 @@ impl fmt::Display for Hstore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let quoted = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
         for (i, (key, text)) in self.pairs.iter().enumerate() {
+            interrupt::checkpoint();
             let text = text.as_ref().map_or("NULL".to_owned(), |text| quoted(text));
             write!(f, "{}{}=>{text}", if i > 0 { ", " } else { "" }, quoted(key))?;
         }
@@ -169,6 +175,7 @@ impl Reader<'_> {
             word.extend(self.take());
         }
         loop {
+            interrupt::checkpoint();
             match self.peek() {
                 None if is_quoted => return Err(self.unexpected()),
                 None => break,

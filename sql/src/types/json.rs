@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// Most containers within each other.
@@ -178,6 +179,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn next<E: Events>(&mut self) -> Result<Token> {
+        interrupt::checkpoint();
         let bytes = self.input.as_bytes();
         let mut at = self.end;
         while let Some(b @ (b' ' | b'\t' | b'\n' | b'\r')) = bytes.get(at) {
@@ -249,6 +251,7 @@ impl<'a> Lexer<'a> {
         // The first half of a character that two escapes stand for.
         let mut high: Option<u32> = None;
         loop {
+            interrupt::checkpoint();
             let Some(b) = bytes.get(at).copied() else {
                 self.end = at;
                 return Err(self.invalid_token());
@@ -412,6 +415,7 @@ pub fn write_string(text: &str, out: &mut Vec<u8>) {
     let bytes = text.as_bytes();
     let mut from = 0;
     for (at, b) in bytes.iter().enumerate() {
+        interrupt::checkpoint();
         let escape = match b {
             b'"' | b'\\' => *b,
             b'\n' => b'n',
@@ -548,6 +552,7 @@ fn take_value<'a>(rest: &mut &'a str) -> Text<'a> {
     let bytes = rest.as_bytes();
     let (mut at, mut depth) = (0, 0usize);
     while let Some(b) = bytes.get(at) {
+        interrupt::checkpoint();
         match b {
             b'"' => {
                 at += 1;

@@ -14,6 +14,7 @@ use super::network::Inet;
 use super::numeric::{self, Numeric};
 use super::order::{counted, moment};
 use super::{Array, Datum, Repr, TypeKind, jsonb};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// Stands before the dimensions of an array, where no item can begin.
@@ -76,6 +77,7 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
             // Elements are prefix-free and the string is terminated, so a prefix sorts first.
             let mut items = Vec::new();
             for item in &a.items {
+                interrupt::checkpoint();
                 put_key(&mut items, item, a.element, Direction::Asc, false);
             }
             if let Some(shape) = &a.shape {
@@ -95,6 +97,7 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
         Datum::Record(r) => {
             let mut fields = Vec::new();
             for (kind, value) in &r.fields {
+                interrupt::checkpoint();
                 put_key(&mut fields, value, *kind, Direction::Asc, false);
             }
             encoding::put_bytes(out, &fields, direction);

@@ -1,5 +1,7 @@
 //! Upper and lower case: Unicode's, one character for one, as PostgreSQL has them under C.UTF-8.
 
+use crate::interrupt::Interruptible;
+
 /// A character in lower case.
 pub fn lower(c: char) -> char {
     // Where Unicode has several (İ is i with a dot above it), the first is the letter.
@@ -18,12 +20,12 @@ pub fn upper(c: char) -> char {
 
 /// A text in lower case.
 pub fn to_lower(s: &str) -> String {
-    if s.is_ascii() { s.to_ascii_lowercase() } else { s.chars().map(lower).collect() }
+    if s.is_ascii() { s.to_ascii_lowercase() } else { s.chars().interruptible().map(lower).collect() }
 }
 
 /// A text in upper case.
 pub fn to_upper(s: &str) -> String {
-    if s.is_ascii() { s.to_ascii_uppercase() } else { s.chars().map(upper).collect() }
+    if s.is_ascii() { s.to_ascii_uppercase() } else { s.chars().interruptible().map(upper).collect() }
 }
 
 /// Upper case at the start of each word of letters and digits, lower case in it.
@@ -34,5 +36,5 @@ pub fn capitalized(s: &str) -> String {
         in_word = c.is_alphanumeric();
         turned
     };
-    s.chars().map(turn).collect()
+    s.chars().interruptible().map(turn).collect()
 }

@@ -43,6 +43,8 @@ pub mod word;
 
 use std::sync::Arc;
 
+use crate::interrupt;
+
 pub use binary::{read_binary, write_binary};
 pub use builtin::Category;
 pub use context::{ObjectNames, TextContext};
@@ -179,6 +181,7 @@ impl Datum {
 
     /// A text value.
     pub fn text(value: impl Into<Arc<str>>) -> Datum {
+        interrupt::checkpoint();
         Datum::Text(value.into())
     }
 
@@ -194,7 +197,15 @@ impl Datum {
 
     /// A composite value.
     pub fn record(fields: Vec<(TypeKind, Datum)>) -> Datum {
-        Datum::Record(Arc::new(Record { fields, names: None }))
+        Datum::Record(Arc::new(Record { fields, names: None })).within_budget()
+    }
+
+    /// Interrupts the statement unless the memory budget has room for a flat copy of this array or
+    /// record. Its elements may share one large value, which encoding would copy for each of them.
+    pub(crate) fn within_budget(self) -> Datum {
+        let is_flat = matches!(&self, Datum::Array(array) if array.element.info().length > 0);
+        interrupt::reserve(if is_flat { 0 } else { self.heap_size() });
+        self
     }
 
     /// An integer of any width, and oid.

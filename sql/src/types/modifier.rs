@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::datetime::MICROS_PER_SECOND;
 use super::interval::field;
 use super::{Datum, Interval, Type, TypeKind, bits, format_type, numeric};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 const HEADER: i32 = 4;
@@ -278,6 +279,7 @@ pub fn pad(s: &str, ty: Type, explicit: bool) -> Result<Cow<'_, str>> {
     if characters == limit {
         return Ok(Cow::Borrowed(s));
     }
+    interrupt::reserve(2 * limit);
     let mut padded = String::with_capacity(s.len() + limit - characters);
     padded.push_str(s);
     padded.push_str(&" ".repeat(limit - characters));

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use std::hash::Hasher;
 
 use super::{Datum, Repr, TypeKind, jsonb, letters};
+use crate::interrupt;
 
 /// bpchar without the trailing blanks that do not count.
 pub fn trim_blanks(text: &str) -> &str {
@@ -81,6 +82,7 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
         (Array(x), Array(y)) => {
             let element = x.element;
             for (p, q) in x.items.iter().zip(&y.items) {
+                interrupt::checkpoint();
                 let order = compare(p, q, element);
                 if order.is_ne() {
                     return order;
@@ -113,6 +115,7 @@ pub fn moment(time: i64, west: i32) -> (i64, i32) {
 
 /// Whether two values of one type are equal (NULL equals NULL).
 pub fn is_equal(a: &Datum, b: &Datum, kind: TypeKind) -> bool {
+    interrupt::checkpoint();
     compare(a, b, kind).is_eq()
 }
 
@@ -160,6 +163,7 @@ pub fn hash_into<H: Hasher>(value: &Datum, kind: TypeKind, state: &mut H) {
         Datum::Array(a) => {
             state.write_usize(a.items.len());
             for item in &a.items {
+                interrupt::checkpoint();
                 hash_into(item, a.element, state);
             }
         }

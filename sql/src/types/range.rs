@@ -9,6 +9,7 @@ use super::key::put_key;
 use super::record::{quote, take_field};
 use super::text::BLANKS;
 use super::{Datum, Repr, TextContext, Type, TypeKind, builtin, compare, parse_text, write_text};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// data_exception
@@ -400,9 +401,13 @@ pub fn take(
 /// Ranges in order, without empty ones, those that touch joined: what a multirange holds.
 pub fn joined(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges.retain(|range| range.bounds.is_some());
-    ranges.sort_by(Range::compare);
+    ranges.sort_by(|a, b| {
+        interrupt::checkpoint();
+        a.compare(b)
+    });
     let mut out: Vec<Range> = Vec::with_capacity(ranges.len());
     for range in ranges {
+        interrupt::checkpoint();
         match out.last_mut() {
             Some(last) if last.overlaps(&range) || last.is_adjacent(&range) => *last = last.merge(&range),
             _ => out.push(range),
@@ -415,6 +420,7 @@ pub fn joined(mut ranges: Vec<Range>) -> Vec<Range> {
 pub fn write_many(ranges: &[Range], context: &TextContext, out: &mut Vec<u8>) {
     out.push(b'{');
     for (i, range) in ranges.iter().enumerate() {
+        interrupt::checkpoint();
         out.extend((i > 0).then_some(b','));
         write(range, context, out);
     }
@@ -511,6 +517,7 @@ pub fn decode_many(
     let Some((count, mut input)) = input.split_first_chunk() else { return Ok(None) };
     let mut ranges = Vec::new();
     for _ in 0..i32::from_be_bytes(*count) {
+        interrupt::checkpoint();
         let Some((length, rest)) = input.split_first_chunk() else { return Ok(None) };
         let length = usize::try_from(i32::from_be_bytes(*length)).unwrap_or(usize::MAX);
         let Some((range, rest)) = rest.split_at_checked(length) else { return Ok(None) };
@@ -534,6 +541,7 @@ pub fn parse_many(input: &str, of: TypeKind, context: &TextContext) -> Result<Ve
         .trim_start_matches(BLANKS);
     let mut ranges = Vec::new();
     while !rest.starts_with('}') {
+        interrupt::checkpoint();
         if !ranges.is_empty() {
             rest = rest
                 .strip_prefix(',')

@@ -8,6 +8,7 @@ use parking_lot::RwLock;
 use super::context::TextContext;
 use super::text::BLANKS;
 use super::{Array, Datum, Type, TypeKind, parse_text, write_text};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// A composite value: its fields with their types, so that it can be handled without its own type.
@@ -112,6 +113,7 @@ pub fn quote(start: usize, out: &mut Vec<u8>, brackets: &[u8]) {
     let text = out.split_off(start);
     out.push(b'"');
     for b in text {
+        interrupt::checkpoint();
         if matches!(b, b'"' | b'\\') {
             out.push(b);
         }
@@ -161,6 +163,7 @@ pub fn take_field<'a>(text: &'a str, closing: &[char]) -> Option<(Option<String>
     let mut in_quotes = false;
     let mut characters = text.char_indices().peekable();
     while let Some((at, c)) = characters.next() {
+        interrupt::checkpoint();
         match c {
             '\\' => value.push(characters.next()?.1),
             '"' if in_quotes && characters.next_if(|(_, next)| *next == '"').is_some() => value.push('"'),

@@ -7,6 +7,7 @@ use std::fmt;
 
 use super::TypeKind;
 use super::json::too_deep;
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// Most bytes of a word.
@@ -89,6 +90,7 @@ pub fn weight(letter: u8) -> Result<u8> {
 fn write_word(f: &mut fmt::Formatter<'_>, word: &str) -> fmt::Result {
     f.write_str("'")?;
     for c in word.chars() {
+        interrupt::checkpoint();
         if matches!(c, '\'' | '\\') {
             write!(f, "{c}")?;
         }
@@ -103,6 +105,7 @@ fn take_word(text: &str, ends: impl Fn(char) -> bool) -> Option<(String, &str)> 
     let quoted = text.strip_prefix('\'');
     let mut rest = quoted.unwrap_or(text);
     while let Some(c) = rest.chars().next() {
+        interrupt::checkpoint();
         if quoted.is_none() && ends(c) {
             break;
         }
@@ -134,9 +137,13 @@ fn too_long(word: &str) -> SqlError {
 impl Vector {
     /// A document of words as they come.
     pub fn new(mut lexemes: Vec<Lexeme>) -> Vector {
-        lexemes.sort_by(|a, b| a.word.cmp(&b.word));
+        lexemes.sort_by(|a, b| {
+            interrupt::checkpoint();
+            a.word.cmp(&b.word)
+        });
         let mut all: Vec<Lexeme> = Vec::with_capacity(lexemes.len());
         for lexeme in lexemes {
+            interrupt::checkpoint();
             match all.last_mut() {
                 Some(last) if last.word == lexeme.word => last.places.extend(lexeme.places),
                 _ => all.push(lexeme),
@@ -165,6 +172,7 @@ impl Vector {
             let mut places = Vec::new();
             let mut next = rest.strip_prefix(':');
             while let Some(place) = next {
+                interrupt::checkpoint();
                 let digits = place.find(|c: char| !c.is_ascii_digit()).unwrap_or(place.len());
                 if digits == 0 {
                     return Err(syntax());
@@ -204,6 +212,7 @@ impl Vector {
 
     /// The words that a part of a query may mean.
     fn found(&self, word: &str, is_prefix: bool) -> &[Lexeme] {
+        interrupt::checkpoint();
         let start = self.0.partition_point(|lexeme| lexeme.word.as_str() < word);
         let fits =
             |lexeme: &&Lexeme| if is_prefix { lexeme.word.starts_with(word) } else { lexeme.word == word };
@@ -374,6 +383,7 @@ impl Query {
 
     /// Visits it and its parts.
     pub fn visit<'a>(&'a self, visit: &mut dyn FnMut(&'a Query)) {
+        interrupt::checkpoint();
         visit(self);
         match self {
             Query::Word { .. } => {}
@@ -536,6 +546,7 @@ pub fn in_pairs<T>(mut parts: Vec<T>, join: impl Fn(T, T) -> T) -> Option<T> {
         let mut joined = Vec::with_capacity(parts.len().div_ceil(2));
         let mut rest = parts.into_iter();
         while let Some(left) = rest.next() {
+            interrupt::checkpoint();
             joined.push(match rest.next() {
                 Some(right) => join(left, right),
                 None => left,
@@ -769,6 +780,7 @@ fn take<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 fn take_text(input: &mut &[u8]) -> Option<String> {
+    interrupt::checkpoint();
     let end = input.iter().position(|b| *b == 0).filter(|end| (1..=LONGEST_WORD).contains(end))?;
     let word = std::str::from_utf8(&input[..end]).ok()?.to_owned();
     *input = &input[end + 1..];

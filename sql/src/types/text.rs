@@ -9,10 +9,12 @@ use super::{
     Datum, Multirange, Repr, Type, TypeKind, array, bits, configuration, datetime, float, geometry, interval,
     modifier, name, network, numeric, procedure, range, record, snapshot, word,
 };
+use crate::interrupt::{self, Interruptible};
 use crate::{Result, SqlError, SqlState};
 
 /// Appends the text form of a value that is not NULL (nothing for NULL).
 pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<u8>) {
+    interrupt::checkpoint();
     match value {
         Datum::Null => {}
         Datum::Bool(v) => out.push(if *v { b't' } else { b'f' }),
@@ -98,14 +100,16 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 
 fn write_bytea(value: &[u8], escape: bool, out: &mut Vec<u8>) {
     if !escape {
+        interrupt::reserve(value.len() * 2);
         out.reserve(2 + value.len() * 2);
         out.extend_from_slice(b"\\x");
-        for b in value {
+        for b in value.iter().interruptible() {
             out.extend_from_slice(&[HEX[usize::from(b >> 4)], HEX[usize::from(b & 15)]]);
         }
         return;
     }
     for b in value {
+        interrupt::checkpoint();
         match b {
             b'\\' => out.extend_from_slice(b"\\\\"),
             0x20..=0x7e => out.push(*b),
@@ -196,6 +200,7 @@ fn parse_int<T: TryFrom<i64>>(input: &str, type_name: &str) -> Result<T> {
 
 /// Parses a value's text form; the type's modifier applies as in an assignment.
 pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum> {
+    interrupt::checkpoint();
     let value = match ty.kind.repr() {
         Repr::Bool => Datum::Bool(parse_bool(input).ok_or_else(|| invalid_syntax("boolean", input))?),
         Repr::Int2 => Datum::Int2(parse_int(input, "smallint")?),
@@ -317,6 +322,7 @@ pub fn split_name(input: &str) -> Option<Vec<String>> {
     let mut parts = Vec::new();
     let mut rest = input.trim_matches(BLANKS);
     loop {
+        interrupt::checkpoint();
         rest = rest.trim_start();
         let mut part = String::new();
         if let Some(quoted) = rest.strip_prefix('"') {
@@ -433,6 +439,7 @@ pub fn parse_bytea(input: &str) -> Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(hex.len() / 2);
         let mut high: Option<u8> = None;
         for c in hex.chars() {
+            interrupt::checkpoint();
             if c.is_ascii_whitespace() && high.is_none() {
                 continue;
             }
@@ -459,6 +466,7 @@ pub fn parse_bytea(input: &str) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(source.len());
     let mut at = 0;
     while at < source.len() {
+        interrupt::checkpoint();
         match source[at..] {
             [b'\\', b'\\', ..] => {
                 bytes.push(b'\\');

@@ -5,6 +5,7 @@
 
 use super::text::{BLANKS, invalid_syntax, write_i64};
 use super::{TypeKind, builtin};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 const TURNED: u64 = 1 << 63;
@@ -178,6 +179,7 @@ fn parse_macaddr8(input: &str) -> Option<[u8; 8]> {
     let mut separator = None;
     let mut rest = text.as_bytes();
     while !rest.is_empty() {
+        interrupt::checkpoint();
         let [high, low, after @ ..] = rest else { return None };
         let digit = |byte: &u8| char::from(*byte).to_digit(16);
         bytes.push((digit(high)? << 4 | digit(low)?) as u8);

@@ -1,6 +1,6 @@
 //! `pg_operator`: the builtin operators, and the users'.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -13,7 +13,7 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    static BUILT_IN: LazyLock<Vec<Row>> = LazyLock::new(built_in);
+    static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let defined = source.operators();
     let users = defined.iter().filter_map(|desc| {
         let operator = desc.operator.as_ref()?;
@@ -44,7 +44,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("oprjoin", estimator(&operator.join)),
         ]))
     });
-    BUILT_IN.iter().cloned().chain(users).collect()
+    BUILT_IN.get_or_init(built_in).iter().cloned().chain(users).collect()
 }
 
 fn built_in() -> Vec<Row> {

@@ -1,6 +1,6 @@
 //! `pg_proc`: the builtin functions, aggregates and window functions, and the users' routines.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use super::cell::*;
 use super::{CatalogSource, Row};
@@ -20,14 +20,14 @@ view! {
 const INTERNAL_LANGUAGE: u32 = 12;
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    static BUILT_IN: LazyLock<Vec<Row>> = LazyLock::new(|| of_postgresql().chain(own()).collect());
+    static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let (routines, roles) = (source.routines(), source.roles());
     let routines = routines.iter().filter_map(|desc| {
         let mut row = routine(desc, desc.routine.as_ref()?);
         VIEW.set(&mut row, &[("proacl", super::grants(&roles, desc, Part::Whole))]);
         Some(row)
     });
-    BUILT_IN.iter().cloned().chain(routines).collect()
+    BUILT_IN.get_or_init(|| of_postgresql().chain(own()).collect()).iter().cloned().chain(routines).collect()
 }
 
 /// They have PostgreSQL's rows but for their bodies, which are all internal here.

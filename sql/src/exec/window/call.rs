@@ -12,6 +12,7 @@ use crate::exec::Context;
 use crate::exec::fold::Fold;
 use crate::func::aggregate::Accumulator;
 use crate::func::{Aggregate, WindowFunction, WindowKind};
+use crate::interrupt;
 use crate::plan::physical::OverWindow;
 use crate::types::{Datum, Type};
 use crate::{Result, SqlError, SqlState};
@@ -248,6 +249,7 @@ impl Running {
             if work > WORK || self.is_full() {
                 return Ok(false);
             }
+            interrupt::checkpoint();
             let value = self.value(call, i, places, around, &mut work)?;
             self.bytes += bytes_of(&value);
             self.values.push(&value);

@@ -27,6 +27,7 @@ use super::{Context, Meters, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::{Batch, Column, Values};
 use crate::expr::Program;
+use crate::interrupt;
 use crate::types::{Datum, TypeKind};
 
 /// Window functions over one partitioning and order.
@@ -237,7 +238,7 @@ impl Operator for Window {
                             true => running.fold(call, &places, store, (&batch, key), cx).await?,
                             false => {
                                 let around = Surroundings { store, batch: &batch, eval: &*cx.eval, key };
-                                running.compute(call, &places, around)?
+                                interrupt::catch(|| running.compute(call, &places, around))?
                             }
                         };
                     }

@@ -7,6 +7,7 @@ use super::state::malformed;
 use super::{Accumulator, AggregateKind, Direction};
 use crate::batch::Column;
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::types::{Datum, Type, TypeKind, compare};
 use crate::{Result, SqlError, SqlState};
 
@@ -97,6 +98,7 @@ impl Accumulator for Percentile {
             }
             let state = &mut self.states[group];
             for place in state.places.iter_mut().flatten() {
+                interrupt::checkpoint();
                 for (row, value) in place.rows.iter().zip(&mut place.values) {
                     if *row == state.row {
                         *value = args[1].get(i);

@@ -7,6 +7,7 @@ use super::Accumulator;
 use crate::batch::{Column, Values};
 use crate::expr::EvalContext;
 use crate::func::math::{add_f64, checked_f64, out_of_range};
+use crate::interrupt;
 use crate::types::numeric::Numeric;
 use crate::types::{Array, Datum, Interval, TypeKind, compare};
 use crate::{Result, SqlError, SqlState};
@@ -629,6 +630,7 @@ impl Accumulator for BytesAgg {
 
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
         for (i, group) in groups.iter().enumerate() {
+            interrupt::checkpoint();
             let Datum::Bytea(value) = args[0].get(i) else { continue };
             let delimiter = match args[1].get(i) {
                 Datum::Bytea(delimiter) => delimiter,
@@ -692,6 +694,7 @@ impl Accumulator for ArrayAgg {
 
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
         for (i, group) in groups.iter().enumerate() {
+            interrupt::checkpoint();
             self.states[*group as usize].get_or_insert_default().push(args[0].get(i));
         }
         Ok(())
@@ -757,6 +760,7 @@ impl Accumulator for Variance {
 
     fn update(&mut self, _: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
         for (i, group) in groups.iter().enumerate() {
+            interrupt::checkpoint();
             let value = args[0].get(i);
             if value.is_null() {
                 continue;

@@ -3,6 +3,7 @@
 use super::document::Document;
 use super::{Body, Builtin};
 use crate::func::args::{array, int4, text};
+use crate::interrupt;
 use crate::types::builtin::{Bool, Int4, Json, Jsonb, Text, TextArray};
 use crate::types::jsonb::{Node, Value, contains};
 use crate::types::{Datum, TypeKind};
@@ -32,6 +33,7 @@ fn element(value: &Datum, at: i32) -> Option<Document<'_>> {
 fn follow<'a>(value: &'a Datum, steps: impl Iterator<Item = &'a Datum>) -> Result<Option<Document<'a>>> {
     let mut at = Document::of(value);
     for step in steps {
+        interrupt::checkpoint();
         let Datum::Text(step) = step else { return Ok(None) };
         match at.step(step)? {
             Some(next) => at = next,

@@ -4,6 +4,7 @@ use super::make::{key, put, write};
 use crate::batch::Column;
 use crate::expr::EvalContext;
 use crate::func::aggregate::{Accumulator, malformed};
+use crate::interrupt;
 use crate::types::jsonb::{Builder, Jsonb};
 use crate::types::{Datum, Repr, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
@@ -48,6 +49,7 @@ impl Accumulator for JsonAgg {
     fn update(&mut self, context: &EvalContext, args: &[&Column], groups: &[u32]) -> Result<()> {
         let types: Vec<Type> = args.iter().map(|arg| Type::new(arg.kind())).collect();
         for (i, group) in groups.iter().enumerate() {
+            interrupt::checkpoint();
             let group = *group as usize;
             let mut parts = Vec::with_capacity(2);
             if self.is_object {
@@ -84,6 +86,7 @@ impl Accumulator for JsonAgg {
         }
         let mut out = String::from(if self.is_object { "{ " } else { "[" });
         for (i, part) in parts.iter().enumerate() {
+            interrupt::checkpoint();
             let text = part.as_str().ok_or_else(malformed)?;
             let is_first = i == 0 && !self.is_object;
             let text = if is_first { text.strip_prefix(LINE).unwrap_or(text) } else { text };
@@ -119,6 +122,7 @@ fn binary(parts: &[Datum], is_object: bool) -> Result<Jsonb> {
         builder.begin_array()
     }
     for part in parts {
+        interrupt::checkpoint();
         match part {
             Datum::Text(key) => builder.put_key(key),
             Datum::Jsonb(value) => builder.put_node(value.root()),

@@ -6,6 +6,7 @@ use super::access::{node, refused};
 use super::{Body, Builtin};
 use crate::func::args::{array, boolean, int4, text};
 use crate::func::string::check_length;
+use crate::interrupt;
 use crate::types::builtin::{Bool, Int4, Json, Jsonb, Text, TextArray};
 use crate::types::json::{self, write_string};
 use crate::types::jsonb::{self, Builder, Node, Value};
@@ -231,6 +232,7 @@ impl Change<'_> {
     fn put_rest(&self, level: usize, builder: &mut Builder) -> Result<()> {
         let mut open = 0;
         for step in self.path[level..].iter().map_while(Datum::as_str) {
+            interrupt::checkpoint();
             match jsonb::index_of(step) {
                 Some(at) => {
                     builder.begin_array();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Body, Builtin};
 use crate::expr::EvalContext;
 use crate::func::args::{array, boolean, text};
+use crate::interrupt;
 use crate::types::array::Dimension;
 use crate::types::builtin::{Any, AnyArray, Bool, Json, Record, TextArray};
 use crate::types::json::write_string;
@@ -83,6 +84,7 @@ pub(in crate::func) fn names(record: &types::Record, ty: Type, context: &EvalCon
 
 /// Appends a value as json. The members of the outermost container may stand on lines of their own.
 pub(super) fn write(value: &Datum, ty: Type, has_lines: bool, context: &EvalContext, out: &mut Vec<u8>) {
+    interrupt::checkpoint();
     let comma: &[u8] = if has_lines { b",\n " } else { b"," };
     match shape(value, ty, context) {
         Shape::Null => out.extend_from_slice(b"null"),
@@ -275,6 +277,7 @@ fn pairs(args: &[Datum]) -> Result<Vec<(&str, Option<&str>)>> {
 fn json_object(args: &[Datum]) -> Result<Datum> {
     let mut out = vec![b'{'];
     for (i, (key, value)) in pairs(args)?.into_iter().enumerate() {
+        interrupt::checkpoint();
         out.extend_from_slice(if i > 0 { b", " } else { b"" });
         write_string(key, &mut out);
         out.extend_from_slice(b" : ");

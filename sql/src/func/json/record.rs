@@ -8,6 +8,7 @@ use super::{Body, Builtin};
 use crate::expr::EvalContext;
 use crate::func::args::text;
 use crate::func::table::TableFunction;
+use crate::interrupt;
 use crate::types::array::{Dimension, check_dimensions};
 use crate::types::builtin::{Any, AnyElement, Json, Jsonb, Text};
 use crate::types::{self, Array, Datum, Field, Repr, TextContext, Type, TypeKind, parse_text};
@@ -70,6 +71,7 @@ impl Items<'_> {
         let elements = document.elements();
         let count = elements.len();
         for element in elements {
+            interrupt::checkpoint();
             if element.is_array() && self.depth.is_none_or(|items| depth < items) {
                 self.level(element, depth + 1)?;
             } else if *self.depth.get_or_insert(depth) == depth {
@@ -112,6 +114,7 @@ fn record(
     };
     let mut values = Vec::with_capacity(fields.len());
     for (i, Field { name, ty, domain }) in fields.iter().enumerate() {
+        interrupt::checkpoint();
         let base = base.map(|base| &base.fields[i].1);
         let value = match (document.member(name)?, base) {
             // What is missing there, the base's own field may have.

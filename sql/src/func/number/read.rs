@@ -3,6 +3,7 @@
 use num_bigint::BigInt;
 
 use super::template::{Piece, Template};
+use crate::interrupt;
 use crate::types::numeric::{self, Numeric as Num};
 use crate::{Result, SqlError};
 
@@ -40,6 +41,7 @@ pub(super) fn to_number(text: &str, template: &str) -> Result<Option<Num>> {
         fraction: 0,
     };
     for piece in &template.pieces {
+        interrupt::checkpoint();
         if reader.at >= reader.text.len() {
             break;
         }

@@ -5,6 +5,7 @@ use num_bigint::BigInt;
 use super::template::{Anchor, Piece, Template};
 use crate::Result;
 use crate::func::datetime::template::ordinal;
+use crate::interrupt;
 use crate::types::numeric::{Numeric as Num, write_text};
 
 /// What a number without digits is shown as, where they do not fit.
@@ -124,6 +125,7 @@ fn special(template: &Template, value: &Num) -> Result<String> {
     let roman = if (1..4000).contains(&number) { roman(number) } else { "#".repeat(15) };
     let mut out = String::new();
     for piece in &template.pieces {
+        interrupt::checkpoint();
         match piece {
             Piece::Pattern("RN", is_upper) => {
                 let roman = if *is_upper { roman.clone() } else { roman.to_lowercase() };
@@ -245,6 +247,7 @@ impl Writer<'_> {
         let template = self.template;
         let is_bare = template.is_bare;
         for piece in &template.pieces {
+            interrupt::checkpoint();
             match *piece {
                 Piece::Text(c) => self.out.push(c),
                 Piece::Pattern(name @ ("9" | "0" | "." | "D"), _) => self.digit(name == "0"),

@@ -1,5 +1,6 @@
 //! Templates of numbers, cut into patterns.
 
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// Patterns, longer ones first. They are written in capitals or in small letters.
@@ -68,6 +69,7 @@ impl Template {
         let mut template = Template::default();
         let mut rest = text;
         while !rest.is_empty() {
+            interrupt::checkpoint();
             let named = NAMES.iter().find_map(|name| {
                 let given = rest.get(..name.len())?;
                 let is_upper = given == *name;
@@ -83,6 +85,7 @@ impl Template {
             match characters.next() {
                 Some('"') => {
                     while let Some(c) = characters.next().filter(|c| *c != '"') {
+                        interrupt::checkpoint();
                         let escaped = if c == '\\' { characters.clone().next() } else { None };
                         template.pieces.push(Piece::Text(escaped.unwrap_or(c)));
                         if escaped.is_some() {

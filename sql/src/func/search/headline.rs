@@ -7,6 +7,7 @@ use super::{Language, configured, query};
 use crate::expr::EvalContext;
 use crate::func::args::*;
 use crate::func::json::Document;
+use crate::interrupt;
 use crate::types::jsonb::Jsonb;
 use crate::types::search::{LAST_PLACE, Lexeme, Place, Query, Vector};
 use crate::types::text::BLANKS;
@@ -39,6 +40,7 @@ fn take_value(list: &str) -> Option<(String, &str)> {
     };
     let mut value = String::new();
     loop {
+        interrupt::checkpoint();
         let c = characters.next()?;
         if (c == '\\' || c == quote) && characters.clone().next() == Some(c) {
             characters.next();
@@ -66,6 +68,7 @@ fn options(given: Option<&Datum>) -> Result<Options> {
     let invalid = |what: &str| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, what.to_owned());
     let mut rest = given.trim_matches(BLANKS);
     while !rest.is_empty() {
+        interrupt::checkpoint();
         let (name, after) = rest.split_once('=').ok_or_else(malformed)?;
         let (value, after) = take_value(after.trim_start_matches(BLANKS)).ok_or_else(malformed)?;
         rest = after.trim_start_matches(BLANKS);
@@ -175,6 +178,7 @@ impl<'a> Words<'a> {
         }
         let (mut asked, mut place) = (Vec::new(), 0);
         for (n, token) in tokens.iter().enumerate().filter(|(_, token)| !token.kind.is_skipped()) {
+            interrupt::checkpoint();
             place = (place + 1).min(LAST_PLACE);
             let Some(word) = language.word(token) else { continue };
             if words.iter().any(|(own, is_prefix)| *own == word || *is_prefix && word.starts_with(own)) {
@@ -254,6 +258,7 @@ fn of_text(language: Language, source: &str, query: Option<&Query>, options: &Op
     let mut was_in = false;
     let is_in = |n: usize| parts.iter().any(|part| part.contains(&n));
     for (n, token) in words.tokens.iter().enumerate() {
+        interrupt::checkpoint();
         if !is_in(n) {
             was_in = false;
             continue;
@@ -311,6 +316,7 @@ fn best_part(words: &Words<'_>, query: Option<&Query>, cover: usize, options: &O
     let mut best: Option<((bool, usize, bool), Range<usize>)> = None;
     let mut from = 0;
     while let Some((p, q)) = query.and_then(|query| words.cover(query, cover, from)) {
+        interrupt::checkpoint();
         let (mut count, mut asked) = (0, 0);
         let (mut first, mut last) = (p, p);
         let mut at = p;
@@ -401,6 +407,7 @@ fn fragments(words: &Words<'_>, query: Option<&Query>, cover: usize, options: &O
     while let Some((p, q)) = query.and_then(|query| words.cover(query, cover, from)) {
         let mut start = p;
         while start <= q {
+            interrupt::checkpoint();
             let piece = piece(words, start, q, most);
             start = piece.range.end;
             pieces.push(piece);
@@ -409,6 +416,7 @@ fn fragments(words: &Words<'_>, query: Option<&Query>, cover: usize, options: &O
     }
     let mut chosen: Vec<Range<usize>> = Vec::new();
     while chosen.len() < options.fragments {
+        interrupt::checkpoint();
         let rank = |piece: &Piece| (piece.asked, std::cmp::Reverse(piece.count));
         // Of equal ones the first.
         let Some(best) = (0..pieces.len()).rev().max_by_key(|n| rank(&pieces[*n])) else { break };

@@ -18,6 +18,7 @@ use super::args::*;
 use super::{Body, Builtin};
 use crate::catalog::{Oid, TableDesc};
 use crate::expr::EvalContext;
+use crate::interrupt::{self, Interruptible};
 use crate::types::builtin::{
     Bool, CharArray, Float4, Float4Array, Int4, InternalChar, Json, Jsonb, Regconfig, Text, TextArray,
     TsQuery, TsVector,
@@ -66,6 +67,7 @@ impl Language {
 
     /// What a token is looked for by; nothing: it is left out.
     fn word(self, token: &words::Token<'_>) -> Option<String> {
+        interrupt::checkpoint();
         let word = token.text.to_lowercase();
         if word.len() > LONGEST_WORD {
             return None;
@@ -153,6 +155,7 @@ fn web_to_query(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let mut all: Vec<Vec<Query>> = vec![Vec::new()];
     let (mut negations, mut has_part) = (0, false);
     loop {
+        interrupt::checkpoint();
         let separates = |c: char| c.is_whitespace() || "!&|():<".contains(c);
         rest = rest.trim_start_matches(separates);
         if rest.is_empty() {
@@ -214,7 +217,9 @@ fn with_weight(args: &[Datum]) -> Result<Datum> {
     let weight = weight(*letter)?;
     let only = args.get(2).map(|only| &array(only).items);
     let mut document = vector(&args[0])?;
-    let is_meant = |word: &str| only.is_none_or(|only| only.iter().any(|item| item.as_str() == Some(word)));
+    let is_meant = |word: &str| {
+        only.is_none_or(|only| only.iter().interruptible().any(|item| item.as_str() == Some(word)))
+    };
     for lexeme in document.0.iter_mut().filter(|lexeme| is_meant(&lexeme.word)) {
         lexeme.places.iter_mut().for_each(|place| place.weight = weight);
     }
@@ -224,7 +229,7 @@ fn with_weight(args: &[Datum]) -> Result<Datum> {
 /// A document without some words.
 fn without(value: &Datum, words: &[Datum]) -> Result<Datum> {
     let mut document = vector(value)?;
-    document.0.retain(|lexeme| !words.iter().any(|word| word.as_str() == Some(&lexeme.word)));
+    document.0.retain(|lexeme| !words.iter().interruptible().any(|word| word.as_str() == Some(&lexeme.word)));
     shown(document)
 }
 
@@ -275,7 +280,11 @@ fn filtered(document: &Datum, letters: &Datum) -> Result<Datum> {
         })?);
     }
     let mut document = vector(document)?;
-    document.0.iter_mut().for_each(|lexeme| lexeme.places.retain(|place| weights.contains(&place.weight)));
+    document
+        .0
+        .iter_mut()
+        .interruptible()
+        .for_each(|lexeme| lexeme.places.retain(|place| weights.contains(&place.weight)));
     document.0.retain(|lexeme| !lexeme.places.is_empty());
     shown(document)
 }
@@ -407,7 +416,7 @@ static FUNCTIONS: &[Builtin] = &[
                 }
                 Some(word) => Ok(Lexeme { word: word.to_owned(), places: Vec::new() }),
             };
-            shown(Vector::new(array(&a[0]).items.iter().map(word).collect::<Result<_>>()?))
+            shown(Vector::new(array(&a[0]).items.iter().interruptible().map(word).collect::<Result<_>>()?))
         }),
     ),
     Builtin::new(

@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use crate::Result;
 use crate::func::args::text;
 use crate::func::{Body, Builtin, Comparison};
+use crate::interrupt;
 use crate::types::builtin::{Any, Bool, Bytea, TsQuery, TsVector};
 use crate::types::search::{Query, Vector};
 use crate::types::{Datum, TypeKind};
@@ -68,6 +69,7 @@ fn key(value: &Datum, kind: TypeKind) -> Result<Vec<u8>> {
 fn of_document(document: &Vector) -> Vec<u8> {
     let (mut room, mut words) = (0_usize, Vec::new());
     for lexeme in &document.0 {
+        interrupt::checkpoint();
         let places = lexeme.places.len();
         room += lexeme.word.len();
         if places > 0 {

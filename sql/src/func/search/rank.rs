@@ -2,6 +2,7 @@
 
 use super::{query, vector};
 use crate::func::args::*;
+use crate::interrupt::{self, Interruptible};
 use crate::types::Datum;
 use crate::types::search::{LAST_PLACE, Lexeme, Place, Query, Vector};
 use crate::{Result, SqlError, SqlState};
@@ -74,7 +75,7 @@ fn asked(query: &Query) -> Vec<(&str, u8, bool)> {
 fn found<'a>(document: &'a Vector, word: &'a str, is_prefix: bool) -> impl Iterator<Item = &'a Lexeme> {
     let fits =
         move |lexeme: &&Lexeme| if is_prefix { lexeme.word.starts_with(word) } else { lexeme.word == word };
-    document.0.iter().filter(fits)
+    document.0.iter().interruptible().filter(fits)
 }
 
 /// What words that are so far apart count together.
@@ -96,6 +97,7 @@ fn together(weights: &Weights, document: &Vector, asked: &[(&str, u8, bool)]) ->
             known[i] = Some(own);
             for other in known[..i].iter().flatten() {
                 for a in own {
+                    interrupt::checkpoint();
                     for b in *other {
                         let mut distance = i32::from(a.at).abs_diff(b.at.into()) as i32;
                         let is_nowhere = lexeme.places.is_empty() || std::ptr::eq(*other, &NOWHERE[..]);

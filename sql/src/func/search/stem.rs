@@ -1,5 +1,7 @@
 //! Stems of English words, by Porter's second algorithm (<https://snowballstem.org/algorithms/english/stemmer.html>).
 
+use crate::interrupt;
+
 /// Words that say too little to be looked for.
 const STOP_WORDS: &str = "a about above after again against all am an and any are as at be because been before being below \
     between both but by can did do does doing don down during each few for from further had has have having he her here hers \
@@ -234,6 +236,7 @@ pub fn stem(word: &str) -> String {
     }
     // As a consonant it is written in upper case.
     for at in 0..letters.len() {
+        interrupt::checkpoint();
         if letters[at] == 'y' && (at == 0 || is_vowel(letters[at - 1])) {
             letters[at] = 'Y';
         }

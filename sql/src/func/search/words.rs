@@ -1,5 +1,7 @@
 //! A text's words, numbers, hosts, files and the like, as PostgreSQL's default parser tells them apart.
 
+use crate::interrupt;
+
 /// What a token is; the numbers are PostgreSQL's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -307,6 +309,7 @@ pub fn tokens(text: &str) -> Vec<Token<'_>> {
     let last_comment = if text.contains("<!--") { text.rfind("-->") } else { None };
     let mut wordless = 0;
     while let Some(c) = text[at..].chars().next() {
+        interrupt::checkpoint();
         let rest = &text[at..];
         let can_begin = c.is_ascii_alphanumeric();
         let single = match c {
@@ -364,6 +367,7 @@ pub fn tokens(text: &str) -> Vec<Token<'_>> {
         let mut parts = vec![(at, at + first)];
         let mut end = at + first;
         while let Some(next) = text[end..].strip_prefix('-').and_then(word) {
+            interrupt::checkpoint();
             parts.push((end + 1, end + 1 + next));
             end += 1 + next;
         }
@@ -374,6 +378,7 @@ pub fn tokens(text: &str) -> Vec<Token<'_>> {
             let kinds = [Kind::NumCompound, Kind::Compound, Kind::AsciiCompound];
             found.push(at, end, Kind::of(&text[at..end], kinds));
             for (start, end) in parts {
+                interrupt::checkpoint();
                 if start > at {
                     found.pass(start - 1, '-');
                 }

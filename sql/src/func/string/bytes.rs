@@ -2,6 +2,7 @@
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
+use crate::interrupt::{self, Interruptible};
 use crate::types::Datum;
 use crate::types::builtin::{Bytea, Int4, Int8};
 use crate::{Result, SqlError, SqlState};
@@ -35,12 +36,14 @@ fn trimmed(args: &[Datum], left: bool, right: bool) -> Result<Datum> {
         && left
         && set.contains(first)
     {
+        interrupt::checkpoint();
         bytes = rest;
     }
     while let [rest @ .., last] = bytes
         && right
         && set.contains(last)
     {
+        interrupt::checkpoint();
         bytes = rest;
     }
     made(bytes)
@@ -50,7 +53,7 @@ fn position(args: &[Datum]) -> Result<Datum> {
     let (bytes, wanted) = (bytea(&args[0]), bytea(&args[1]));
     let found = match wanted.len() {
         0 => Some(0),
-        length => bytes.windows(length).position(|window| window == wanted),
+        length => bytes.windows(length).interruptible().position(|window| window == wanted),
     };
     Ok(Datum::Int4(found.map_or(0, |at| at as i32 + 1)))
 }
@@ -98,6 +101,7 @@ fn like_escape(args: &[Datum]) -> Result<Datum> {
     let mut out = Vec::new();
     let mut bytes = bytea(&args[0]).iter();
     while let Some(byte) = bytes.next() {
+        interrupt::checkpoint();
         if Some(*byte) == escape {
             out.push(b'\\');
             out.extend(bytes.next());
@@ -150,12 +154,7 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
     Builtin::new("ltrim", &[Bytea, Bytea], Bytea, Body::Plain(|a| trimmed(a, true, false))),
     Builtin::new("rtrim", &[Bytea, Bytea], Bytea, Body::Plain(|a| trimmed(a, false, true))),
     Builtin::new("position", &[Bytea, Bytea], Int4, Body::Plain(position)),
-    Builtin::new(
-        "bit_length",
-        &[Bytea],
-        Int4,
-        Body::Plain(|a| Ok(Datum::Int4(bytea(&a[0]).len() as i32 * 8))),
-    ),
+    Builtin::new("bit_length", &[Bytea], Int4, Body::Plain(|a| super::count(bytea(&a[0]).len() * 8))),
     Builtin::new(
         "bit_count",
         &[Bytea],

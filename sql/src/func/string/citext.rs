@@ -9,6 +9,7 @@ use super::regexp::{all, first, pieces, replace_by_flags, split_to_array};
 use super::{position, translate};
 use crate::Result;
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::types::builtin::{Citext, Int4, Text, TextArray};
 use crate::types::letters::{to_lower, to_upper};
 use crate::types::{Datum, compare};
@@ -29,6 +30,7 @@ fn folding(args: &[Datum], flags_at: usize) -> Vec<Datum> {
 fn literal(value: &Datum) -> Datum {
     let mut pattern = String::new();
     for c in text(value).chars() {
+        interrupt::checkpoint();
         if !c.is_alphanumeric() && c != '_' {
             pattern.push('\\');
         }

@@ -14,6 +14,7 @@ use regex_syntax::hir::{Class, HirKind};
 use super::posix::Groups;
 use super::tree::Node;
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::{Result, SqlError};
 
 /// Most steps of a pattern's programs.
@@ -105,6 +106,7 @@ struct Compiler {
 
 impl Compiler {
     fn add(&mut self, program: &mut Vec<Step>, step: Step) -> Option<()> {
+        interrupt::checkpoint();
         self.steps += 1;
         program.push(step);
         (self.steps <= MOST_STEPS).then_some(())
@@ -254,6 +256,7 @@ fn ends(program: &[Step], source: &Source<'_>, start: usize, limit: usize, most:
     let mut seen = vec![usize::MAX; program.len()];
     let mut at = start;
     while !current.is_empty() && found.len() < most && source.goes_on() {
+        interrupt::checkpoint();
         let next_char = text[at..limit].chars().next();
         let mut following = Vec::new();
         // Steps that take no character go first, each once for a place.

@@ -7,6 +7,7 @@ mod exact;
 mod pattern;
 mod posix;
 mod regexp;
+mod stepwise;
 mod tree;
 mod unicode;
 
@@ -16,6 +17,7 @@ use super::args::*;
 use super::table::TableFunction;
 use super::{Body, Builtin};
 use crate::expr::EvalContext;
+use crate::interrupt::{self, Interruptible};
 use crate::parse::quote_identifier;
 use crate::types::TypeKind;
 use crate::types::builtin::{Any, AnyElement, AnyNonArray, Bool, Bpchar, Bytea, Int4, Int8, Name, Text};
@@ -36,18 +38,34 @@ pub(super) fn check_length(bytes: usize) -> Result<()> {
     if bytes > MAX_TEXT { Err(too_large()) } else { Ok(()) }
 }
 
+/// Checks the length of a text that is about to be built, and then copied into a datum.
+fn reserve_text(bytes: usize) -> Result<()> {
+    check_length(bytes)?;
+    interrupt::reserve(2 * bytes);
+    Ok(())
+}
+
+/// `concat` and `concat_ws`.
+fn concatenated(parts: impl Iterator<Item = Arc<str>>, separator: &str) -> Result<Datum> {
+    let parts: Vec<_> = parts.collect();
+    let bytes: usize = parts.iter().map(|part| part.len()).sum();
+    reserve_text(bytes + separator.len() * parts.len().saturating_sub(1))?;
+    string(parts.join(separator))
+}
+
 fn string(value: impl Into<String>) -> Result<Datum> {
     Ok(Datum::text(value.into()))
 }
 
 /// `||`: what doubles in a loop must not take all memory.
 fn joined(left: &str, right: &str) -> Result<Datum> {
-    check_length(left.len() + right.len())?;
+    reserve_text(left.len() + right.len())?;
     string([left, right].concat())
 }
 
 fn count(n: usize) -> Result<Datum> {
-    Ok(Datum::Int4(n as i32))
+    let out_of_range = |_| SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, "integer out of range");
+    i32::try_from(n).map(Datum::Int4).map_err(out_of_range)
 }
 
 /// Byte position of the `n`th character (the end when there are fewer).
@@ -103,17 +121,22 @@ fn pad(s: &str, length: i32, fill: &str, at_left: bool) -> Result<Datum> {
     if have >= length || fill.is_empty() {
         return string(&s[..byte_of(s, length)]);
     }
-    let padding: String = fill.chars().cycle().take(length - have).collect();
+    reserve_text(length)?;
+    let padding: String = fill.chars().cycle().take(length - have).interruptible().collect();
     string(if at_left { padding + s } else { [s, &padding].concat() })
 }
 
 fn trim<'a>(s: &'a str, set: &str, left: bool, right: bool) -> &'a str {
+    let is_trimmed = |c: char| {
+        interrupt::checkpoint();
+        set.contains(c)
+    };
     let mut s = s;
     if left {
-        s = s.trim_start_matches(|c| set.contains(c));
+        s = s.trim_start_matches(is_trimmed);
     }
     if right {
-        s = s.trim_end_matches(|c| set.contains(c));
+        s = s.trim_end_matches(is_trimmed);
     }
     s
 }
@@ -126,14 +149,19 @@ fn split_part(s: &str, separator: &str, n: i32) -> Result<Datum> {
         return string(if n == 1 || n == -1 { s } else { "" });
     }
     let index = n.unsigned_abs() as usize - 1;
-    let part = if n > 0 { s.split(separator).nth(index) } else { s.rsplit(separator).nth(index) };
+    let part = if n > 0 {
+        s.split(separator).interruptible().nth(index)
+    } else {
+        s.rsplit(separator).interruptible().nth(index)
+    };
     string(part.unwrap_or(""))
 }
 
 fn translate(s: &str, from: &str, to: &str) -> String {
-    let from: Vec<char> = from.chars().collect();
-    let to: Vec<char> = to.chars().collect();
+    let from: Vec<char> = from.chars().interruptible().collect();
+    let to: Vec<char> = to.chars().interruptible().collect();
     s.chars()
+        .interruptible()
         .filter_map(|c| match from.iter().position(|f| *f == c) {
             None => Some(c),
             Some(i) => to.get(i).copied(),
@@ -161,9 +189,7 @@ fn chr(code: i32) -> Result<Datum> {
 
 fn repeat(s: &str, n: i32) -> Result<Datum> {
     let n = n.max(0) as usize;
-    if s.len().saturating_mul(n) > MAX_TEXT {
-        return Err(too_large());
-    }
+    reserve_text(s.len().saturating_mul(n))?;
     string(s.repeat(n))
 }
 
@@ -184,6 +210,7 @@ fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) ->
     let mut next = 1;
     let mut rest = pattern.chars().peekable();
     while let Some(c) = rest.next() {
+        interrupt::checkpoint();
         if c != '%' {
             out.push(c);
             continue;
@@ -225,7 +252,7 @@ fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) ->
                 return Err(invalid("format specifies argument 0, but arguments are numbered from 1".into()));
             }
             let index = given.unwrap_or(next);
-            next = index + 1;
+            next = index.saturating_add(1);
             let value = args.get(index).ok_or_else(|| invalid("too few arguments for format()".into()))?;
             let shown = text_of(value, types[index], &context.text);
             let length = shown.map_or(Ok(0), |text| text.trim().parse::<i32>());
@@ -246,7 +273,7 @@ fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) ->
                 .hint("For a single \"%\" use \"%%\"."));
         }
         let index = position.unwrap_or(next);
-        next = index + 1;
+        next = index.saturating_add(1);
         let Some(value) = args.get(index) else {
             return Err(invalid("too few arguments for format()".into()));
         };
@@ -267,6 +294,7 @@ fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) ->
         if width > MAX_TEXT / 4 {
             return Err(too_large());
         }
+        interrupt::reserve(width);
         let fill = width.saturating_sub(shown.chars().count());
         if !at_left {
             out.extend(std::iter::repeat_n(' ', fill));
@@ -296,6 +324,7 @@ fn encode(bytes: &[u8], encoding: &str) -> Result<Datum> {
             const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
             let mut line = 0;
             for chunk in bytes.chunks(3) {
+                interrupt::checkpoint();
                 let n = chunk.iter().fold(0u32, |n, b| n << 8 | u32::from(*b)) << (8 * (3 - chunk.len()));
                 for i in 0..4 {
                     out.push(if i <= chunk.len() {
@@ -313,6 +342,7 @@ fn encode(bytes: &[u8], encoding: &str) -> Result<Datum> {
         }
         "escape" => {
             for b in bytes {
+                interrupt::checkpoint();
                 match b {
                     b'\\' => out.extend_from_slice(b"\\\\"),
                     0 | 0x80.. => out.extend_from_slice(format!("\\{b:03o}").as_bytes()),
@@ -337,6 +367,7 @@ fn decode(s: &str, encoding: &str) -> Result<Datum> {
             let mut out = Vec::new();
             let (mut bits, mut count, mut padding) = (0u32, 0, 0);
             for c in s.bytes().filter(|b| !b.is_ascii_whitespace()) {
+                interrupt::checkpoint();
                 let v = match c {
                     b'A'..=b'Z' => c - b'A',
                     b'a'..=b'z' => c - b'a' + 26,
@@ -442,7 +473,7 @@ static TEXTS: &[Builtin] = &[
         Bytea,
         Body::Plain(|a| {
             let (left, right) = (bytea(&a[0]), bytea(&a[1]));
-            check_length(left.len() + right.len())?;
+            reserve_text(left.len() + right.len())?;
             Ok(Datum::Bytea([left, right].concat().into()))
         }),
     )
@@ -470,7 +501,7 @@ static TEXTS: &[Builtin] = &[
     t1!("lower", Text, |s| string(letters::to_lower(s))),
     t1!("upper", Text, |s| string(letters::to_upper(s))),
     t1!("initcap", Text, |s| string(letters::capitalized(s))),
-    t1!("reverse", Text, |s| string(s.chars().rev().collect::<String>())),
+    t1!("reverse", Text, |s| string(s.chars().rev().interruptible().collect::<String>())),
     t1!("ascii", Int4, |s| Ok(Datum::Int4(s.chars().next().map_or(0, |c| c as i32)))),
     Builtin::new("chr", &[Int4], Text, Body::Plain(|a| chr(int4(&a[0])))),
     Builtin::new(
@@ -531,10 +562,15 @@ static TEXTS: &[Builtin] = &[
                 return string(s);
             }
             if to.len() > from.len() {
-                let grown = s.matches(from).count().saturating_mul(to.len() - from.len());
-                check_length(s.len().saturating_add(grown))?;
+                let grown = s.matches(from).interruptible().count().saturating_mul(to.len() - from.len());
+                reserve_text(s.len().saturating_add(grown))?;
             }
-            string(s.replace(from, to))
+            let (mut out, mut copied) = (String::with_capacity(s.len()), 0);
+            for (at, _) in s.match_indices(from).interruptible() {
+                out.extend([&s[copied..at], to]);
+                copied = at + from.len();
+            }
+            string(out + &s[copied..])
         }),
     ),
     Builtin::new(
@@ -563,22 +599,17 @@ static TEXTS: &[Builtin] = &[
         Body::Plain(|a| split_part(text(&a[0]), text(&a[1]), int4(&a[2]))),
     ),
     t2!("starts_with", Bool, |s, t| Ok(Datum::Bool(s.starts_with(t)))).operator("^@"),
-    Builtin::new(
-        "concat",
-        &[Any],
-        Text,
-        Body::Typed(|c, types, a| string(texts(c, types, a).collect::<Vec<_>>().concat())),
-    )
-    .stable()
-    .sees_null()
-    .variadic(),
+    Builtin::new("concat", &[Any], Text, Body::Typed(|c, types, a| concatenated(texts(c, types, a), "")))
+        .stable()
+        .sees_null()
+        .variadic(),
     Builtin::new(
         "concat_ws",
         &[Text, Any],
         Text,
         Body::Typed(|c, types, a| {
             let Datum::Text(separator) = &a[0] else { return Ok(Datum::Null) };
-            string(texts(c, &types[1..], &a[1..]).collect::<Vec<_>>().join(separator))
+            concatenated(texts(c, &types[1..], &a[1..]), separator)
         }),
     )
     .stable()

@@ -4,6 +4,7 @@ use super::super::args::*;
 use super::super::{Body, Builtin};
 use super::posix::pattern;
 use crate::expr::EvalContext;
+use crate::interrupt::{self, Interruptible};
 use crate::types::builtin::{Bool, Bpchar, Bytea, Citext, Name, Text};
 use crate::types::{Datum, letters};
 use crate::{Result, SqlError, SqlState};
@@ -20,9 +21,11 @@ enum Step {
 
 /// A LIKE pattern cut into steps.
 fn steps(pattern: &str, escape: Option<char>) -> Vec<Step> {
+    interrupt::reserve(pattern.len() * size_of::<Step>());
     let mut out = Vec::with_capacity(pattern.len());
     let mut characters = pattern.chars();
     while let Some(c) = characters.next() {
+        interrupt::checkpoint();
         out.push(if Some(c) == escape {
             characters.next().map_or(Step::Dangling, Step::Literal)
         } else {
@@ -44,6 +47,7 @@ fn matches(text: &str, steps: &[Step], fold: bool) -> Result<bool> {
     // Where the last % stands, and the text it has not swallowed yet.
     let mut retry: Option<(usize, std::str::Chars<'_>)> = None;
     loop {
+        interrupt::checkpoint();
         match steps.get(at) {
             Some(Step::Any) => {
                 at += 1;
@@ -102,7 +106,7 @@ fn like(text: &str, pattern: &str, escape: Option<char>, fold: bool) -> Result<b
 }
 
 fn bytes_like(value: &[u8], pattern: &[u8]) -> Result<bool> {
-    let latin = |b: &[u8]| b.iter().map(|b| char::from(*b)).collect::<String>();
+    let latin = |b: &[u8]| b.iter().interruptible().map(|b| char::from(*b)).collect::<String>();
     like(&latin(value), &latin(pattern), Some('\\'), false)
 }
 
@@ -132,6 +136,7 @@ fn similar(pattern: &str, escape: Option<char>) -> Result<String> {
     let mut separators = 0;
     let mut characters = pattern.chars();
     while let Some(c) = characters.next() {
+        interrupt::checkpoint();
         match c {
             c if Some(c) == escape => match characters.next() {
                 Some('"') => {
@@ -243,6 +248,7 @@ static OTHERS: &[Builtin] = &[
             let mut out = String::new();
             let mut characters = text(&a[0]).chars();
             while let Some(c) = characters.next() {
+                interrupt::checkpoint();
                 if Some(c) == escape {
                     out.push('\\');
                     out.extend(characters.next());

@@ -8,7 +8,7 @@
 //! or look-around go to `exact`. Letters, their cases and words are Unicode's, as under C.UTF-8; digits are
 //! ASCII's.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::iter::Peekable;
 use std::ops::Range;
 use std::rc::Rc;
@@ -20,22 +20,96 @@ use regex_automata::{Anchored, Input, MatchKind};
 
 use super::check_length;
 use super::exact::Exact;
+use super::stepwise::{Stepwise, match_end};
 use super::tree::{Node, Reader};
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::types::letters;
 use crate::{Result, SqlError, SqlState};
 
 /// Limit of a compiled pattern.
 const MOST_BYTES: usize = 1 << 22;
 
+/// Limits on a pattern in the regex crate's syntax. The crate parses a pattern, and expands each Unicode
+/// class to about 6 KiB, before it applies its own limit, and cannot be interrupted meanwhile.
+const MAX_PATTERN_BYTES: usize = 512 << 10;
+const MAX_UNICODE_CLASSES: usize = 2000;
+
+/// Limit on pattern size × groups: the regex crate keeps the offsets of every group in every NFA state.
+const MAX_CAPTURE_SLOTS: usize = 1 << 22;
+
+/// Largest worst case, in NFA steps, of a search that is left to the regex crate: about 0.2 s.
+const MAX_UNINTERRUPTED_STEPS: usize = 1 << 23;
+
+/// Searches with the regex crate if that is certain to be quick, and interruptibly otherwise.
+struct Matcher {
+    regex: Regex,
+    /// Bytes of text above which `stepwise` searches.
+    max_text: usize,
+    stepwise: OnceCell<Option<Stepwise>>,
+}
+
+impl Matcher {
+    /// Compiles a pattern in the crate's syntax. `size` is its [`Node::expanded_size`].
+    fn new(pattern: &str, size: usize, groups: usize) -> Result<Matcher> {
+        let classes = pattern.matches("\\p{").count();
+        if pattern.len() > MAX_PATTERN_BYTES
+            || classes > MAX_UNICODE_CLASSES
+            || size.saturating_mul(groups) > MAX_CAPTURE_SLOTS
+        {
+            return Err(too_complex());
+        }
+        // Roughly the crate's syntax trees and its capture slots.
+        interrupt::reserve(256 * pattern.len() + 64 * size.saturating_mul(groups));
+        let regex = RegexBuilder::new(pattern).size_limit(MOST_BYTES).build().map_err(|_| too_complex())?;
+        let max_text = MAX_UNINTERRUPTED_STEPS / size.max(1) / (1 + groups / 8);
+        Ok(Matcher { regex, max_text, stepwise: OnceCell::new() })
+    }
+
+    fn stepwise_for(&self, text_bytes: usize) -> Option<&Stepwise> {
+        interrupt::checkpoint();
+        if text_bytes <= self.max_text {
+            return None;
+        }
+        self.stepwise.get_or_init(|| Stepwise::new(self.regex.as_str())).as_ref()
+    }
+
+    fn is_match(&self, text: &str) -> bool {
+        match self.stepwise_for(text.len()) {
+            Some(stepwise) => stepwise.find(text, 0).is_some(),
+            None => self.regex.is_match(text),
+        }
+    }
+
+    fn find_at(&self, text: &str, at: usize) -> Option<Range<usize>> {
+        match self.stepwise_for(text.len() - at) {
+            Some(stepwise) => stepwise.find(text, at),
+            None => self.regex.find_at(text, at).map(|found| found.range()),
+        }
+    }
+
+    fn captures_at(&self, text: &str, at: usize) -> Option<Groups> {
+        match self.stepwise_for(text.len() - at) {
+            Some(stepwise) => stepwise.captures(text, at),
+            None => {
+                Some(self.regex.captures_at(text, at)?.iter().map(|group| Some(group?.range())).collect())
+            }
+        }
+    }
+}
+
+fn too_complex() -> SqlError {
+    invalid("regular expression is too complex")
+}
+
 /// A compiled pattern.
 pub struct Pattern {
     /// Finds where a match begins; absent where the pattern has what the crate has not.
-    regex: Option<Regex>,
+    regex: Option<Matcher>,
     /// Finds where the longest ends; absent where the crate's end is the one.
     longest: Option<(DFA, RefCell<Cache>)>,
     /// The pattern up to the end of the text, for groups of a match whose end is known.
-    to_end: Option<Regex>,
+    to_end: Option<Matcher>,
     /// Finds matches and their groups by PostgreSQL's rules, where the crate's are others.
     exact: Option<Exact>,
 }
@@ -86,6 +160,7 @@ pub fn regex_prefix(pattern: &str) -> String {
     }
     let mut characters = rest.chars();
     while let Some(c) = characters.next() {
+        interrupt::checkpoint();
         match c {
             // The character before it may be absent.
             '*' | '?' | '{' => {
@@ -119,14 +194,14 @@ impl Pattern {
             (None, Some(rest)) => (rest, false),
             (None, None) => (pattern, options.literal),
         };
-        let too_complex = || invalid("regular expression is too complex");
-        let build =
-            |text: &str| RegexBuilder::new(text).size_limit(MOST_BYTES).build().map_err(|_| too_complex());
+        if pattern.len() > MAX_PATTERN_BYTES {
+            return Err(too_complex());
+        }
         if is_literal {
             let mut translation = Translation { options, out: String::new() };
             pattern.chars().for_each(|c| translation.literal(c));
             return Ok(Pattern {
-                regex: Some(build(&translation.out)?),
+                regex: Some(Matcher::new(&translation.out, pattern.len(), 0)?),
                 longest: None,
                 to_end: None,
                 exact: None,
@@ -139,6 +214,7 @@ impl Pattern {
         let is_lazy = tree.any(&|node| matches!(node, Node::Repeat { greed: Some(false), .. }));
         let mut out = String::new();
         tree.write(&mut out);
+        let build = |text: &str| Matcher::new(text, tree.expanded_size(), reader.groups);
         let regex = if is_beyond { None } else { Some(build(&out)?) };
         if is_beyond || is_lazy {
             let exact = Exact::new(&tree, reader.groups).ok_or_else(too_complex)?;
@@ -173,23 +249,20 @@ impl Search<'_> {
         let Some(first) = self.pattern.regex.as_ref().and_then(|regex| regex.find_at(text, at)) else {
             return Ok(None);
         };
-        let Some((dfa, cache)) = &self.pattern.longest else { return Ok(Some(first.range())) };
-        let input = Input::new(text).span(first.start()..text.len()).anchored(Anchored::Yes);
+        let Some((dfa, cache)) = &self.pattern.longest else { return Ok(Some(first)) };
+        let input = Input::new(text).span(first.start..text.len()).anchored(Anchored::Yes);
         // It fails only where the pattern has edges of words and the text letters beyond ASCII's.
-        let longest = dfa.try_search_fwd(&mut cache.borrow_mut(), &input).ok().flatten();
-        Ok(Some(first.start()..longest.map_or(first.end(), |longest| longest.offset())))
+        let longest = match_end(dfa, &mut cache.borrow_mut(), &input).ok().flatten();
+        Ok(Some(first.start..longest.unwrap_or(first.end)))
     }
 
     /// The first match from `at` on, and its groups.
     pub fn groups(&self, text: &str, at: usize) -> Result<Option<Groups>> {
-        let ranges = |captures: &regex::Captures<'_>| {
-            captures.iter().map(|group| group.map(|group| group.range())).collect::<Groups>()
-        };
         if let Some(exact) = &self.pattern.exact {
             // The crate finds the beginning faster, where it knows the pattern.
             let start = match &self.pattern.regex {
                 Some(regex) => match regex.find_at(text, at) {
-                    Some(found) => Some(found.start()),
+                    Some(found) => Some(found.start),
                     None => return Ok(None),
                 },
                 None => None,
@@ -198,9 +271,10 @@ impl Search<'_> {
         }
         let Some(whole) = self.find(text, at)? else { return Ok(None) };
         let Some(to_end) = &self.pattern.to_end else { return Ok(Some(vec![Some(whole)])) };
-        let groups = to_end.captures_at(&text[..whole.end], whole.start).as_ref().map(ranges);
+        let groups = to_end.captures_at(&text[..whole.end], whole.start);
         // What follows the match may matter to it; then only the match itself is known.
-        let unknown = || std::iter::once(Some(whole.clone())).chain((1..to_end.captures_len()).map(|_| None));
+        let unknown =
+            || std::iter::once(Some(whole.clone())).chain((1..to_end.regex.captures_len()).map(|_| None));
         Ok(Some(groups.unwrap_or_else(|| unknown().collect())))
     }
 
@@ -271,6 +345,7 @@ fn behind(text: &str, found: &Range<usize>) -> Option<usize> {
 fn append_replacement(out: &mut String, text: &str, with: &str, groups: &Groups) -> Result<()> {
     let mut characters = with.chars().peekable();
     while let Some(c) = characters.next() {
+        interrupt::checkpoint();
         let group = match (c, characters.peek()) {
             ('\\', Some('&')) => Some(0),
             ('\\', Some(digit @ '1'..='9')) => digit.to_digit(10),
@@ -388,6 +463,7 @@ impl Translation {
         let mut begins = None;
         let mut in_range = false;
         while let Some(c) = characters.next() {
+            interrupt::checkpoint();
             let member = match c {
                 ']' if !first => {
                     if self.options.fold {
@@ -451,6 +527,7 @@ impl Translation {
         /// No letter above has two cases.
         const LAST: char = '\u{1ffff}';
         for c in from..=to.min(LAST) {
+            interrupt::checkpoint();
             let (lower, upper) = (letters::lower(c), letters::upper(c));
             self.out.extend([lower, upper].into_iter().filter(|other| *other != c));
         }

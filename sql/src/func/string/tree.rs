@@ -48,6 +48,22 @@ impl Node {
             }
     }
 
+    /// Returns the number of nodes with counted repetitions written out. A search takes about that many
+    /// steps per byte in the worst case.
+    pub fn expanded_size(&self) -> usize {
+        let inner = match self {
+            Node::Sequence(parts) | Node::Choice(parts) => {
+                parts.iter().map(Node::expanded_size).fold(0, usize::saturating_add)
+            }
+            Node::Group(_, node) | Node::Look { node, .. } => node.expanded_size(),
+            Node::Repeat { node, least, most, .. } => {
+                node.expanded_size().saturating_mul(most.unwrap_or(least + 1) as usize)
+            }
+            Node::Set(_) | Node::Place(_) | Node::Again(_) => 0,
+        };
+        inner.saturating_add(1)
+    }
+
     /// Whether it would rather match more, or less; `None`: it does not care.
     pub fn is_greedy(&self) -> Option<bool> {
         match self {

@@ -4,6 +4,7 @@ use unicode_normalization::UnicodeNormalization;
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
+use crate::interrupt::{self, Interruptible};
 use crate::parse::lex::{BadEscape, unescaped};
 use crate::types::Datum;
 use crate::types::builtin::{Bool, Text, TextArray};
@@ -25,6 +26,7 @@ fn parse_ident(name: &str, is_strict: bool) -> Result<Datum> {
             let mut part = String::new();
             let mut from = quoted;
             loop {
+                interrupt::checkpoint();
                 let end =
                     from.find('"').ok_or_else(|| invalid().detail("String has unclosed double quotes."))?;
                 part.push_str(&from[..end]);
@@ -81,10 +83,10 @@ fn unistr(text: &str) -> Result<Datum> {
 
 fn normalized(text: &str, form: &str) -> Result<String> {
     Ok(match form.to_ascii_uppercase().as_str() {
-        "NFC" => text.nfc().collect(),
-        "NFD" => text.nfd().collect(),
-        "NFKC" => text.nfkc().collect(),
-        "NFKD" => text.nfkd().collect(),
+        "NFC" => text.chars().interruptible().nfc().collect(),
+        "NFD" => text.chars().interruptible().nfd().collect(),
+        "NFKC" => text.chars().interruptible().nfkc().collect(),
+        "NFKD" => text.chars().interruptible().nfkd().collect(),
         _ => return Err(refused(format!("invalid normalization form: {form}"))),
     })
 }

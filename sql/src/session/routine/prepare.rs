@@ -17,7 +17,7 @@ use crate::expr::{Called, Program, Scalar};
 use crate::func::Volatility;
 use crate::parse::{self, BodyExpression};
 use crate::plan::variables::{RowsTable, Variable, Variables};
-use crate::plan::{self, with_stack};
+use crate::plan::{self, with_limits};
 use crate::plpgsql::sql::value_of;
 use crate::plpgsql::{Fragment, Slot, compile_called, compile_inline, trigger_variables};
 use crate::session::Session;
@@ -134,7 +134,7 @@ impl Session {
     pub(super) fn compile_routine(&mut self, called: &Called, others: Vec<Slot>) -> Result<Arc<Routine>> {
         let (desc, described) = (&called.desc, called.routine());
         let (view, settings) = self.declaration_context(called)?;
-        let code = with_stack(|| compile_called(&Binder::new(&view, &settings, &[]), called, others));
+        let code = with_limits(|| compile_called(&Binder::new(&view, &settings, &[]), called, others));
         let code = code.map_err(|mut error| {
             // It would point into the wrong text.
             error.fields_mut().position = None;
@@ -161,7 +161,7 @@ impl Session {
     /// The body of a DO.
     pub(super) fn inline_routine(&mut self, source: &str) -> Result<Arc<Routine>> {
         let (view, settings) = (self.catalog_view(), self.plan_settings());
-        let code = with_stack(|| compile_inline(&Binder::new(&view, &settings, &[]), source))?;
+        let code = with_limits(|| compile_inline(&Binder::new(&view, &settings, &[]), source))?;
         Ok(Arc::new(Routine {
             desc: None,
             ready: code.fragments.iter().map(|_| Default::default()).collect(),
@@ -201,12 +201,12 @@ impl Session {
             return Ok(ready.clone());
         }
         let version = self.derived().version;
-        let mut made = with_stack(|| self.make_ready(frame, fragment));
+        let mut made = with_limits(|| self.make_ready(frame, fragment));
         if made.is_err() {
             // What is not there may have been made by another node just now.
             Box::pin(self.node.catch_up(&self.cancel)).await?;
             if self.derived().version != version {
-                made = with_stack(|| self.make_ready(frame, fragment));
+                made = with_limits(|| self.make_ready(frame, fragment));
             }
         }
         let fragment_of = &frame.routine.code.fragments[fragment];
@@ -313,7 +313,7 @@ impl Session {
         let types = variables.as_ref().map_or(given, |variables| &variables.types[..]);
         let view = self.catalog_view();
         let settings = self.plan_settings().inside(variables.clone());
-        with_stack(|| {
+        with_limits(|| {
             let planned = plan::plan(statement, &view, types, &settings)?;
             Ok(Arc::new(Compiled::new(planned, view.catalog.version)?))
         })

@@ -12,6 +12,7 @@ use super::{INVALID_END, NO_DATA_FOUND, TOO_MANY_ROWS};
 use crate::ast::Statement;
 use crate::error::Fields;
 use crate::expr::Called;
+use crate::interrupt;
 use crate::plan::{Planned, Utility, with_stack};
 use crate::plpgsql::{
     Code, Destination, Diagnostic, Level, Loop, Raise, Source, Step, Target, call_targets, case_not_found,
@@ -63,6 +64,9 @@ impl Session {
             self.go_back_to(block.savepoint).await?;
             self.forget_marks(block.savepoint);
             self.refresh(frame);
+            if error.state() == SqlState::QUERY_CANCELED {
+                interrupt::postpone_cancel();
+            }
             frame.put(state, Datum::text(error.state().as_str()));
             frame.put(message, Datum::text(error.message()));
             frame.errors.push(error);
@@ -663,7 +667,7 @@ impl Session {
         let mut texts = Vec::new();
         for fragment in raise.fragments() {
             let Typed { value, shape } = self.value(frame, fragment).await?;
-            texts.push(text_of(&value, shape.ty, &frame.eval.text));
+            texts.push(interrupt::catch(|| Ok(text_of(&value, shape.ty, &frame.eval.text)))?);
         }
         let raised = raise.raised(texts)?;
         if raise.level == Level::Exception {

@@ -1,6 +1,7 @@
 //! Texts of dates and times cut into pieces, and what words mean there.
 
 use super::parse::Failure;
+use crate::interrupt;
 
 /// What a piece looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +43,7 @@ pub fn cut(input: &str) -> Result<Vec<Piece>, Failure> {
     let mut pieces = Vec::new();
     let mut at = 0;
     while at < bytes.len() {
+        interrupt::checkpoint();
         let start = at;
         let look = match bytes[at] {
             b if b.is_ascii_whitespace() || b == b'\x0b' => {

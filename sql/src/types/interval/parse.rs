@@ -2,6 +2,7 @@
 
 use super::super::datetime::{Failure, Look, MICROS_PER_DAY, MICROS_PER_SECOND, Piece, cut};
 use super::{Interval, field, out_of_range};
+use crate::interrupt;
 use crate::types::context::{IntervalStyle, TextContext};
 use crate::{Result, SqlError, SqlState};
 
@@ -346,6 +347,7 @@ fn iso(input: &str) -> Parsed<Sum> {
     let mut sum = Sum::default();
     let (mut in_time, mut is_first) = (false, true);
     while !rest.is_empty() {
+        interrupt::checkpoint();
         if let Some(time) = rest.strip_prefix('T') {
             (in_time, is_first, rest) = (true, true, time);
             continue;

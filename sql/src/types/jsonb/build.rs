@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::{
     ARRAY, FALSE, FORMAT, Jsonb, MAX_HEIGHT, NULL, Node, OBJECT, STRING, TRUE, WIDE, key_order, put_number,
 };
+use crate::interrupt;
 use crate::types::json::{Events, too_deep};
 use crate::types::numeric::{self, Numeric};
 use crate::{Result, SqlError, SqlState};
@@ -52,6 +53,7 @@ impl Builder {
     /// Ends the innermost container. The last value of a key counts.
     pub fn close(&mut self) -> Result<()> {
         let Open { is_object, start, ends } = self.open.pop().expect("what ends was begun");
+        interrupt::reserve(self.bytes.len() - start + ends.len() * size_of::<&[u8]>());
         let data = self.bytes.split_off(start);
         let part = |i: usize| &data[if i == 0 { 0 } else { ends[i - 1] }..ends[i]];
         let mut parts: Vec<&[u8]> = (0..ends.len()).map(part).collect();
@@ -138,6 +140,7 @@ impl Builder {
 
     /// Notes the end of a part of the innermost container.
     fn is_through(&mut self) {
+        interrupt::checkpoint();
         if let Some(open) = self.open.last_mut() {
             open.ends.push(self.bytes.len() - open.start);
         }

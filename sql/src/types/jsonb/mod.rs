@@ -26,6 +26,7 @@ use num_traits::ToPrimitive;
 use super::json::write_string;
 use super::numeric::{self, Numeric};
 use crate::Result;
+use crate::interrupt;
 
 pub use build::Builder;
 pub use order::{compare, compare_scalars, hash_into, put_key, take_key};
@@ -160,6 +161,7 @@ impl<'a> Parts<'a> {
 
     #[inline]
     fn get(&self, i: usize) -> &'a [u8] {
+        interrupt::checkpoint();
         let from = if i == 0 { 0 } else { number_at(self.ends, i - 1, self.is_wide) };
         &self.data[from..number_at(self.ends, i, self.is_wide)]
     }
@@ -400,6 +402,7 @@ impl<'a> Object<'a> {
 
 /// PostgreSQL's order of keys: by length, then by bytes.
 fn key_order(a: &[u8], b: &[u8]) -> std::cmp::Ordering {
+    interrupt::checkpoint();
     a.len().cmp(&b.len()).then_with(|| a.cmp(b))
 }
 

@@ -3,6 +3,7 @@
 use std::iter::Peekable;
 use std::str::CharIndices;
 
+use crate::interrupt;
 use crate::types::numeric::{self, Numeric};
 use crate::{Result, SqlError, SqlState};
 
@@ -74,6 +75,7 @@ impl<'a> Lexer<'a> {
 
     pub(super) fn next(&mut self) -> Result<Token> {
         loop {
+            interrupt::checkpoint();
             self.at += self.rest().len() - self.rest().trim_start_matches(is_blank).len();
             let Some(comment) = self.rest().strip_prefix("/*") else { break };
             let Some(end) = comment.find("*/") else {
@@ -163,6 +165,7 @@ impl<'a> Lexer<'a> {
     fn word(&mut self) -> Result<String> {
         let mut text = String::new();
         loop {
+            interrupt::checkpoint();
             let rest = self.rest();
             let length = rest.find(|c| !is_letter(c)).unwrap_or(rest.len());
             text.push_str(&rest[..length]);
@@ -183,6 +186,7 @@ impl<'a> Lexer<'a> {
     fn quoted(&mut self) -> Result<String> {
         let mut text = String::new();
         loop {
+            interrupt::checkpoint();
             let rest = self.rest();
             let Some(length) = rest.find(['"', '\\']) else {
                 self.shown.clear();
@@ -230,6 +234,7 @@ impl<'a> Lexer<'a> {
     fn unicode(&mut self, text: &mut String) -> Result<()> {
         let mut high = None;
         loop {
+            interrupt::checkpoint();
             let begin = self.at - 1;
             let mut rest = self.rest().char_indices().peekable();
             rest.next();

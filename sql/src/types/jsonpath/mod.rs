@@ -10,6 +10,7 @@ use std::rc::Rc;
 use super::json::write_string;
 use super::jsonb::{Jsonb, Value};
 use crate::Result;
+use crate::interrupt;
 
 pub use parse::parse;
 
@@ -314,6 +315,7 @@ impl Step {
             Step::Elements(elements) => {
                 out.push(b'[');
                 for (i, (from, to)) in elements.iter().enumerate() {
+                    interrupt::checkpoint();
                     out.extend((i > 0).then_some(b','));
                     from.write(false, out);
                     if let Some(to) = to {

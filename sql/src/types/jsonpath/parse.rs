@@ -2,6 +2,7 @@
 
 use super::lex::{Lexer, Token};
 use super::{Expression, Head, JsonPath, Method, Operator, Regex, Step};
+use crate::interrupt;
 use crate::types::json::too_deep;
 use crate::types::jsonb::{Builder, Jsonb};
 use crate::types::numeric::Numeric;
@@ -155,6 +156,7 @@ impl Parser<'_> {
         };
         let mut left = operand(self)?;
         while self.is(operator.symbol()) {
+            interrupt::checkpoint();
             if !left.is_condition() {
                 return Err(self.unexpected());
             }
@@ -256,6 +258,7 @@ impl Parser<'_> {
     ) -> Result<Expression> {
         let mut left = operand(self)?;
         while let Some((_, operator)) = signs.iter().find(|(sign, _)| self.is(sign)) {
+            interrupt::checkpoint();
             if left.is_condition() {
                 return Err(self.unexpected());
             }
@@ -353,6 +356,7 @@ impl Parser<'_> {
     fn steps(&mut self) -> Result<Vec<Step>> {
         let mut steps = Vec::new();
         loop {
+            interrupt::checkpoint();
             steps.push(if self.eat(".")? {
                 self.member()?
             } else if self.eat("[")? {
@@ -379,6 +383,7 @@ impl Parser<'_> {
         self.subscripts += 1;
         let mut elements = Vec::new();
         loop {
+            interrupt::checkpoint();
             let from = self.nested(Parser::value)?;
             let to = if self.eat_word("to")? { Some(self.nested(Parser::value)?) } else { None };
             elements.push((from, to));

@@ -6,6 +6,7 @@ use num_traits::{Signed, Zero};
 
 use super::Numeric::{self, Finite, Infinity, NaN, NegInfinity};
 use super::{MAX_RESULT_SCALE, MAX_SCALE, digit_count, divide_rounded, drop_digits, pow10};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 pub(super) fn division_by_zero() -> SqlError {
@@ -196,6 +197,7 @@ impl Numeric {
         let (Finite(a), Finite(b)) = (self, other) else { return Ok(NaN) };
         let (mut x, mut y, scale) = align(a, b);
         while !y.is_zero() {
+            interrupt::checkpoint();
             (x, y) = (y.clone(), x % y);
         }
         Numeric::new(x.abs(), scale)

@@ -15,6 +15,7 @@ use num_bigint::{BigInt, Sign};
 use num_traits::{Signed, ToPrimitive, Zero};
 
 use crate::batch::Decimals;
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 pub use format::{parse, read_binary, write_binary, write_text};
@@ -49,7 +50,10 @@ pub(crate) fn overflow() -> SqlError {
 pub(crate) fn pow10(exponent: i64) -> BigInt {
     match u32::try_from(exponent) {
         Ok(e) if e <= 38 => BigInt::from(10u128.pow(e)),
-        Ok(e) => BigInt::from(10u8).pow(e),
+        Ok(e) => {
+            interrupt::checkpoint();
+            BigInt::from(10u8).pow(e)
+        }
         Err(_) => BigInt::from(1),
     }
 }

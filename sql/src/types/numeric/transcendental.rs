@@ -9,6 +9,7 @@ use num_traits::{One, Signed, ToPrimitive, Zero};
 use super::Numeric::{self, Finite, Infinity, NaN, NegInfinity};
 use super::arithmetic::{leading_digit, quotient};
 use super::{MAX_RESULT_SCALE, digit_count, drop_digits, overflow, pow10};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 const MIN_SIGNIFICANT_DIGITS: i64 = 16;
@@ -45,6 +46,7 @@ fn exp_fixed(x: &BigInt, w: i64) -> BigInt {
     let mut term = one2.clone();
     let mut n = 1u32;
     loop {
+        interrupt::checkpoint();
         term = &term * &r / &one2 / n;
         if term.is_zero() || (term.is_negative() && (-&term).is_one()) {
             break;
@@ -53,6 +55,7 @@ fn exp_fixed(x: &BigInt, w: i64) -> BigInt {
         n += 1;
     }
     for _ in 0..halvings {
+        interrupt::checkpoint();
         sum = &sum * &sum / &one2;
     }
     drop_digits(&sum, extra)
@@ -68,6 +71,7 @@ fn ln_fixed(x: &BigInt, w: i64) -> BigInt {
     let mut roots = 0u32;
     let near = &one / 64u8;
     while (&y - &one).abs() > near {
+        interrupt::checkpoint();
         y = (&y * &one).sqrt();
         roots += 1;
     }
@@ -77,6 +81,7 @@ fn ln_fixed(x: &BigInt, w: i64) -> BigInt {
     let mut power = z;
     let mut n = 3u32;
     loop {
+        interrupt::checkpoint();
         power = &power * &square / &one;
         let term = &power / n;
         if term.is_zero() {
@@ -323,6 +328,7 @@ fn power_integer(base: &BigInt, scale: i64, exponent: i32, to: i64) -> Result<Nu
     let mut square = (base.clone(), scale);
     let mut bits = n;
     loop {
+        interrupt::checkpoint();
         if bits & 1 == 1 {
             result = trim((&result.0 * &square.0, result.1 + square.1));
         }

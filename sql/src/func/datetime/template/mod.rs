@@ -9,6 +9,7 @@ pub(super) use show::{Shown, to_char};
 use super::super::args::*;
 use super::super::{Body, Builtin};
 use super::{INTERVAL, is_finite, to_instant};
+use crate::interrupt;
 use crate::types::Datum;
 use crate::types::builtin::{Date, Text, Timestamp, TimestampTz};
 use crate::types::datetime::{END_DATE, MICROS_PER_DAY, MICROS_PER_SECOND, MIN_DATE, check_timestamp};
@@ -97,6 +98,7 @@ pub(super) fn pieces(template: &str) -> Vec<Piece> {
     let mut out = Vec::new();
     let mut rest = template;
     while !rest.is_empty() {
+        interrupt::checkpoint();
         // FM and TM may stand before a pattern, of which the second one asks for names that have none but these here.
         let prefix = rest.get(..2).filter(|two| matches!(*two, "FM" | "fm" | "TM" | "tm"));
         let behind = if prefix.is_some() { &rest[2..] } else { rest };
@@ -117,6 +119,7 @@ pub(super) fn pieces(template: &str) -> Vec<Piece> {
         match characters.next() {
             Some('"') => {
                 while let Some(c) = characters.next().filter(|c| *c != '"') {
+                    interrupt::checkpoint();
                     let escaped = if c == '\\' { characters.clone().next() } else { None };
                     out.push(Piece::Text(escaped.unwrap_or(c)));
                     if escaped.is_some() {

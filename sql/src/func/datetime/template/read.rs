@@ -3,6 +3,7 @@
 use super::show::{DAYS, MONTHS, ROMAN};
 use super::{Field, Piece, pieces};
 use crate::func::datetime::field::weekday;
+use crate::interrupt;
 use crate::types::datetime::{MICROS_PER_SECOND, civil_from_days, days_from_civil, days_in_month};
 use crate::{Result, SqlError, SqlState};
 
@@ -219,6 +220,7 @@ pub(in crate::func) fn parse(input: &str, template: &str, is_strict: bool) -> Re
     let mut extra = 0i32;
     let mut reader = Reader { rest: input, pieces: &pieces, at: 0 };
     for (at, piece) in pieces.iter().enumerate() {
+        interrupt::checkpoint();
         reader.at = at;
         if reader.rest.is_empty() {
             if is_strict {
@@ -287,6 +289,7 @@ pub(in crate::func) fn parse(input: &str, template: &str, is_strict: bool) -> Re
 /// SQL/JSON has few signs between patterns.
 fn check_separators(pieces: &[Piece]) -> Result<()> {
     for piece in pieces {
+        interrupt::checkpoint();
         let separator = match piece {
             Piece::Separator(c) if !"-./,':;".contains(*c) => c,
             Piece::Text(c) => c,

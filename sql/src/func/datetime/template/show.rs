@@ -4,6 +4,7 @@ use jiff::tz::TimeZone;
 
 use super::super::field::{iso_week, weekday};
 use super::{Case, Field, Piece, ordinal, pieces};
+use crate::interrupt;
 use crate::types::datetime::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil};
 use crate::types::{Interval, timezone};
 use crate::{Result, SqlError, SqlState};
@@ -227,6 +228,7 @@ fn julian(year: i64, month: i64, day: i64) -> i64 {
 pub(in super::super) fn to_char(value: &Shown, template: &str) -> Result<String> {
     let mut out = String::new();
     for piece in pieces(template) {
+        interrupt::checkpoint();
         match piece {
             Piece::Separator(c) | Piece::Space(c) | Piece::Text(c) => out.push(c),
             Piece::Field(field) => {

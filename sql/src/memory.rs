@@ -1,0 +1,161 @@
+//! The node-wide memory budget.
+//!
+//! The binary's global allocator reports every allocation here, so the budget covers the whole Rust
+//! heap and needs no bookkeeping in functions or operators. An allocation itself never fails. Once
+//! the heap exceeds the budget, a statement that keeps allocating fails with 53200 at its next
+//! interrupt check ([`crate::interrupt`]).
+//!
+//! Each session has its own thread, so per-thread counters identify the statements that keep
+//! allocating. They count only while the heap exceeds the budget: threads free each other's
+//! memory, so a total over a session's lifetime would drift.
+//!
+//! A process that sets no budget, such as the simulator, never fails a check.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering::Relaxed};
+
+use crate::{Result, SqlError, SqlState, interrupt};
+
+/// Bytes that a thread allocates or frees before it updates the shared total.
+const FLUSH_BYTES: usize = 64 << 10;
+
+/// Net bytes that a session may add while the heap exceeds the budget. This keeps small statements
+/// running, among them an administrator's `pg_terminate_backend`.
+pub(crate) const ALLOWANCE: usize = 1 << 20;
+
+/// Bytes that a statement may allocate while the heap exceeds the budget, whatever it frees. A
+/// statement that copies rows from other threads' buffers shows no net growth.
+const GROSS_ALLOWANCE: usize = 32 << 20;
+
+static BUDGET: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// Signed, because one thread may report a free before another reports the allocation.
+static USED: AtomicIsize = AtomicIsize::new(0);
+
+/// One thread's counters, in bytes.
+struct Counters {
+    /// Not yet added to [`USED`].
+    allocated: Cell<usize>,
+    /// Not yet subtracted from [`USED`].
+    freed: Cell<usize>,
+    /// [`FLUSH_BYTES`] while [`FlushOnExit`] is registered, otherwise 0.
+    flush_at: Cell<usize>,
+    /// Everything that this thread has added to [`USED`].
+    balance: Cell<isize>,
+    /// Compared with [`ALLOWANCE`].
+    excess: Cell<usize>,
+    /// Compared with [`GROSS_ALLOWANCE`].
+    gross_excess: Cell<usize>,
+}
+
+/// Separate from [`Counters`], because a thread-local with a destructor is slower to access.
+struct FlushOnExit;
+
+thread_local! {
+    static COUNTERS: Counters = const {
+        Counters {
+            allocated: Cell::new(0),
+            freed: Cell::new(0),
+            flush_at: Cell::new(0),
+            balance: Cell::new(0),
+            excess: Cell::new(0),
+            gross_excess: Cell::new(0),
+        }
+    };
+    static FLUSH_ON_EXIT: FlushOnExit = const { FlushOnExit };
+}
+
+/// Sets the budget of this process, in bytes.
+pub fn set_budget(bytes: usize) {
+    BUDGET.store(bytes, Relaxed);
+}
+
+/// Returns the budget in bytes, or `usize::MAX` if there is none.
+pub fn budget() -> usize {
+    BUDGET.load(Relaxed)
+}
+
+/// Returns the size of the heap in bytes, accurate to 64 KiB per thread.
+pub fn used() -> usize {
+    USED.load(Relaxed).max(0).cast_unsigned()
+}
+
+/// Counts an allocation. Safe to call from a global allocator.
+#[inline]
+pub fn record_allocation(bytes: usize) {
+    COUNTERS.with(|counters| counters.add(&counters.allocated, bytes));
+}
+
+/// Counts a deallocation. Safe to call from a global allocator.
+#[inline]
+pub fn record_free(bytes: usize) {
+    COUNTERS.with(|counters| counters.add(&counters.freed, bytes));
+}
+
+/// Renews the per-statement allowance of the session on this thread.
+pub fn begin_statement() {
+    COUNTERS.with(|counters| counters.gross_excess.set(0));
+}
+
+/// Returns the bytes allocated minus the bytes freed by this thread. The difference between two
+/// readings is the memory retained by the synchronous code in between.
+pub(crate) fn thread_balance() -> isize {
+    COUNTERS.with(|c| c.balance.get() + c.allocated.get().cast_signed() - c.freed.get().cast_signed())
+}
+
+/// Fails with 53200 if `additional` more bytes would exceed both the budget and this thread's allowance.
+pub(crate) fn check(additional: usize) -> Result<()> {
+    let (needed, budget) = (used().saturating_add(additional), budget());
+    let is_allowed = |counters: &Counters| {
+        counters.excess.get().saturating_add(additional) <= ALLOWANCE
+            && counters.gross_excess.get() <= GROSS_ALLOWANCE
+    };
+    if needed <= budget || COUNTERS.with(is_allowed) {
+        return Ok(());
+    }
+    let (needed, budget) = (needed.div_ceil(1 << 20), budget >> 20);
+    Err(SqlError::new(SqlState::OUT_OF_MEMORY, "out of memory")
+        .detail(format!("The node needs at least {needed} MiB, but its SQL memory budget is {budget} MiB."))
+        .hint("Process less data at a time, lower work_mem, or raise --max-sql-memory."))
+}
+
+impl Counters {
+    #[inline]
+    fn add(&self, counter: &Cell<usize>, bytes: usize) {
+        counter.set(counter.get().wrapping_add(bytes));
+        if counter.get() > self.flush_at.get() {
+            self.flush();
+        }
+    }
+
+    /// Runs inside the allocator, so it must not panic.
+    #[cold]
+    fn flush(&self) {
+        let allocated = self.allocated.take();
+        let net = allocated.wrapping_sub(self.freed.take()).cast_signed();
+        self.balance.set(self.balance.get().wrapping_add(net));
+        USED.fetch_add(net, Relaxed);
+        if used() > budget() {
+            self.excess.set(self.excess.get().saturating_add_signed(net));
+            self.gross_excess.set(self.gross_excess.get().saturating_add(allocated));
+            interrupt::request_check();
+        } else {
+            self.excess.set(0);
+            self.gross_excess.set(0);
+        }
+        self.flush_at.set(FLUSH_BYTES);
+        // The first access registers the destructor. Access fails once the thread is exiting.
+        if FLUSH_ON_EXIT.try_with(|_| ()).is_err() {
+            self.flush_at.set(0);
+        }
+    }
+}
+
+impl Drop for FlushOnExit {
+    fn drop(&mut self) {
+        COUNTERS.with(|counters| {
+            counters.flush();
+            counters.flush_at.set(0);
+        });
+    }
+}
