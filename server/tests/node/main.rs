@@ -1,7 +1,9 @@
 //! A whole node as clients see it: tokio-postgres, psql, pgbench and sysbench against
 //! the real binary.
 
+mod function_sweep;
 mod giants;
+mod limits;
 mod process;
 mod user_types;
 
