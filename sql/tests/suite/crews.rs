@@ -850,8 +850,14 @@ fn what_is_dropped_is_removed_though_another_crew_is_vacuumed_all_the_time() {
             iter.valid()
         };
         assert!(is_there());
+        let db = cluster.db(first).expect("it runs");
+        let ranges = db.store().ranges();
+        let shard = ranges.iter().find(|range| range.captain() != FIRST_RANGE).expect("a second shard");
+        let spans = [(shard.start.clone(), shard.end.clone())];
         for _ in 0..40 {
             client.sql("UPDATE t SET v = v + 1").await;
+            // Bypass retention, so that this shard's threshold stays well ahead of the catalog's.
+            db.collect_garbage(&spans, &Default::default()).await.expect("collects");
             client.sql("VACUUM t").await;
             cluster.sleep_ms(1_000).await;
         }
