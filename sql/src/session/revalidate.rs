@@ -23,11 +23,8 @@ use crate::{Result, SqlError, SqlState};
 impl Session {
     /// Schedules [`Session::revalidate`] if locking the plan's tables did not yield the catalog version.
     pub(super) fn schedule_revalidation(&mut self, executable: &Executable) {
-        let is_checked = executable.tables.is_empty()
-            || executable.reads_catalog
-            || executable.may_leak()
-            || self.routines.is_inside();
-        if is_checked || self.txn.as_ref().is_none_or(|txn| txn.txn.has_fresh_watch()) {
+        let is_checked = self.txn.as_ref().is_none_or(|txn| txn.is_plan_checked);
+        if is_checked || executable.tables.is_empty() || self.routines.is_inside() {
             return;
         }
         // `derived()` would switch to a catalog that is newer than the plan.

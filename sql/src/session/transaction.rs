@@ -50,6 +50,8 @@ pub struct Transaction {
     /// Its statement reads without having locked objects, by a plan from this version of the catalog; with the snapshot for
     /// which that was found right.
     unlocked: Option<(u64, Option<Timestamp>)>,
+    /// The last [`Session::lock_tables`] checked its plan against an up-to-date catalog.
+    pub(super) is_plan_checked: bool,
     /// The catalog and roles that the running statement was planned with, until it is revalidated.
     pub(super) unvalidated: Option<Arc<View>>,
     /// Its snapshots are drawn under a watch.
@@ -186,6 +188,7 @@ impl Session {
             has_told_error: false,
             locked: Vec::new(),
             unlocked: None,
+            is_plan_checked: false,
             unvalidated: None,
             is_watched: false,
             changes: self.resting.clone(),
@@ -683,8 +686,12 @@ impl Session {
         }
         let hears_nothing = executable.is_unconfirmed && executable.locks(txn.shared).next().is_none();
         let cannot_defer = executable.may_leak() || executable.tables.is_empty() && executable.is_unconfirmed;
-        let must_ask = hears_nothing || cannot_defer && !txn.txn.has_fresh_watch();
-        if executable.reads_catalog || must_ask && !self.routines.is_inside() {
+        let is_fresh = txn.txn.has_fresh_watch();
+        let must_ask = executable.reads_catalog
+            || (hears_nothing || cannot_defer && !is_fresh) && !self.routines.is_inside();
+        // Responses that arrive after this point are not compared with the plan below.
+        txn.is_plan_checked = must_ask || is_fresh;
+        if must_ask {
             Box::pin(node.catch_up(&self.cancel)).await?;
         } else {
             node.catch_up_with(&txn.txn).await?;
