@@ -297,8 +297,8 @@ impl Binder<'_> {
     fn as_view(&self, sequence: &TableDesc) -> Arc<TableDesc> {
         let (schema, name) = (self.catalog.schema_name(sequence.schema), &sequence.name);
         let query = format!(
-            "SELECT pg_catalog.cairn_sequence_position('{}'), 0::int8, last_value IS NOT NULL \
-             FROM pg_catalog.pg_sequences WHERE schemaname = {}::name AND sequencename = {}::name",
+            "SELECT pg_catalog.cairn_sequence_position('{0}'), 0::int8, pg_catalog.cairn_sequence_is_called('{0}') \
+             FROM pg_catalog.pg_sequences WHERE schemaname = {1}::name AND sequencename = {2}::name",
             sequence.id,
             quote_literal(&schema),
             quote_literal(name)

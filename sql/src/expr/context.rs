@@ -118,9 +118,9 @@ pub trait SessionView: Send + Sync {
     fn read_sequences(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async { Ok(()) })
     }
-    /// A sequence's `last_value` column as of [`SessionView::read_sequences`]. Unlike the column of
-    /// `pg_sequences`, it has a value while `is_called` is false.
-    fn sequence_position(&self, _sequence: Oid) -> Option<i64> {
+    /// A sequence's `last_value` and `is_called` columns as of [`SessionView::read_sequences`].
+    /// Checks no privileges: the statement that reads the sequence does.
+    fn sequence_position(&self, _sequence: Oid) -> Option<(i64, bool)> {
         None
     }
     /// `nextval`. Evaluation does not wait: the session has reserved a block of values before.

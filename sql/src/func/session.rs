@@ -116,7 +116,18 @@ static SEQUENCES: &[Builtin] = &[
         "cairn_sequence_position",
         &[Regclass],
         Int8,
-        Body::Context(|c, a| Ok(c.session.sequence_position(oid(&a[0])).map_or(Datum::Null, Datum::Int8))),
+        Body::Context(|c, a| {
+            Ok(c.session.sequence_position(oid(&a[0])).map_or(Datum::Null, |at| Datum::Int8(at.0)))
+        }),
+    )
+    .volatile(),
+    Builtin::new(
+        "cairn_sequence_is_called",
+        &[Regclass],
+        Bool,
+        Body::Context(|c, a| {
+            Ok(c.session.sequence_position(oid(&a[0])).map_or(Datum::Null, |at| Datum::Bool(at.1)))
+        }),
     )
     .volatile(),
     Builtin::new("lastval", &[], Int8, Body::Context(|c, _| c.session.lastval().map(Datum::Int8))).volatile(),

@@ -339,7 +339,12 @@ impl CatalogSource for Source {
         let sequence = table.sequence.clone()?;
         let position =
             self.by(Basis::Moment).effects.lock().sequences.positions.get(&sequence.state).copied();
-        Some(SequenceEntry { last_value: position.filter(|at| at.called).map(|at| at.value), sequence })
+        let (privileges, _) = self.rights(self.0.acting.current.id, id, Part::Whole)?;
+        let is_visible = !privileges.within(Rights::SELECT.and(Rights::USAGE)).is_none();
+        Some(SequenceEntry {
+            last_value: position.filter(|at| at.called && is_visible).map(|at| at.value),
+            sequence,
+        })
     }
 
     fn settings(&self) -> Vec<SettingEntry> {

@@ -523,9 +523,9 @@ impl SessionView for View {
         })
     }
 
-    fn sequence_position(&self, sequence: Oid) -> Option<i64> {
+    fn sequence_position(&self, sequence: Oid) -> Option<(i64, bool)> {
         let state = self.sequence(sequence).ok()?.1.state;
-        self.effects.lock().sequences.positions.get(&state).map(|position| position.value)
+        self.effects.lock().sequences.positions.get(&state).map(|position| (position.value, position.called))
     }
 
     fn nextval(&self, sequence: Oid) -> Result<i64> {
