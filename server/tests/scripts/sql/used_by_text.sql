@@ -16,19 +16,15 @@ ALTER TABLE t RENAME TO u;
 INSERT INTO u VALUES (1, 'a');
 SELECT * FROM log;
 BEGIN;
---! differs: a rule is text, and would not follow
 ALTER TABLE log RENAME TO journal;
 ROLLBACK;
 BEGIN;
---! differs: likewise
 ALTER TABLE u RENAME note TO remark;
 ROLLBACK;
 BEGIN;
---! differs: likewise
 ALTER FUNCTION loud RENAME TO shout;
 ROLLBACK;
 BEGIN;
---! differs: likewise
 ALTER SCHEMA public RENAME TO elsewhere;
 ROLLBACK;
 -- pg_depend has rules, triggers and policies.
