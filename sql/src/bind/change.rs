@@ -418,7 +418,9 @@ impl Binder<'_> {
             ConflictTarget::Key(items, filter) => {
                 let columns = target.columns_as_seen(seen);
                 let found = self.inferred_indexes(table, &columns, items, filter.as_ref())?;
-                if found.is_empty() {
+                // A stored statement needs its index only when it runs: pg_dump restores
+                // routines before indexes.
+                if found.is_empty() && self.notes.is_none() {
                     return Err(no_arbiter());
                 }
                 self.check_arbiters(table, &found, clause)?;

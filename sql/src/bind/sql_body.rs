@@ -64,6 +64,17 @@ impl Binder<'_> {
         Ok(Some(body))
     }
 
+    /// Returns a routine's descriptor with its SQL-standard body, if any, in stored form.
+    pub fn with_bound_body(&self, desc: &Arc<TableDesc>) -> Result<TableDesc> {
+        let mut bound = (**desc).clone();
+        if let Some(routine) = bound.routine.as_mut().filter(|routine| routine.sql_body.is_some()) {
+            let called = self.called(desc, routine.inputs().map(|arg| arg.ty).collect(), None, 0)?;
+            (routine.sql_body, routine.bindings) =
+                self.sql_body(&called)?.map(|body| (body.text, body.bindings)).unzip();
+        }
+        Ok(bound)
+    }
+
     /// Deparses a routine's body with current object names, as `pg_get_function_sqlbody` does.
     pub fn shown_body(&self, desc: &Arc<TableDesc>) -> Result<Option<String>> {
         let Some(routine) = &desc.routine else { return Ok(None) };

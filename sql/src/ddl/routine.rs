@@ -80,7 +80,9 @@ impl Ddl<'_> {
             }
             let Some(old) = self.lock_own(old.id).await? else { continue };
             self.check_replacement(&old, &routine)?;
-            self.check_kept_values(&old, &routine)?;
+            // Compare stored forms, so that a body without bindings can be replaced by itself.
+            let bound = self.bind(|binder| binder.with_bound_body(&old));
+            self.check_kept_values(bound.as_ref().unwrap_or(&*old), &routine)?;
             self.put(TableDesc { routine: Some(routine), ..(*old).clone() }).await?;
             return Ok(());
         }

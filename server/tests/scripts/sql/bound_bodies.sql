@@ -16,6 +16,7 @@ SELECT highest(1), whole();
 SELECT * FROM t ORDER BY 1;
 SELECT pg_get_functiondef('work'::regproc);
 -- Dependencies.
+SELECT refobjid::regclass::text, refobjsubid FROM pg_depend WHERE objid = 'highest'::regproc AND refclassid = 'pg_class'::regclass AND refobjsubid > 0;
 DROP TABLE log;
 DROP FUNCTION loud;
 DROP SEQUENCE counter;
@@ -64,6 +65,8 @@ CREATE FUNCTION bad() RETURNS int BEGIN ATOMIC SELECT 1; SELECT bad(); END;
 CREATE FUNCTION bad() RETURNS int RETURN $1;
 CREATE FUNCTION bad(anyelement) RETURNS int RETURN 1;
 CREATE FUNCTION bad() RETURNS void BEGIN ATOMIC CREATE TABLE x (); END;
+-- An arbiter index may be created later.
+CREATE PROCEDURE upsert() BEGIN ATOMIC INSERT INTO pair VALUES (1) ON CONFLICT (l) DO NOTHING; END;
 RESET check_function_bodies;
 CREATE FUNCTION bad() RETURNS int RETURN now();
 -- Recursion needs an existing definition.

@@ -2,6 +2,7 @@
 //! Cairn is told by the descriptors (`catalog/dependency.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::cell::*;
 use super::pg_attrdef::defaults;
@@ -103,6 +104,12 @@ fn types_and_routines(source: &dyn CatalogSource, users: &Users, rows: &mut Vec<
     for found in source.routines() {
         let (object, Some(routine)) = ((FUNCTIONS, found.id), &found.routine) else { continue };
         rows.push(depends(object, (SCHEMAS, found.schema), 0, b'n'));
+        if routine.sql_body.is_some()
+            && let Some(all) = routine_with_body(source, &found, users)
+        {
+            rows.extend(all);
+            continue;
+        }
         let given = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
         let types = given.chain([(routine.result.ty.kind, routine.result.domain)]);
         let needed: BTreeSet<_> = types.filter_map(|(kind, domain)| users_type(kind, domain)).collect();
@@ -110,6 +117,24 @@ fn types_and_routines(source: &dyn CatalogSource, users: &Users, rows: &mut Vec<
         let texts = routine.args.iter().filter_map(|arg| arg.default.as_ref());
         rows.extend(texts.flat_map(|text| named(object, text, users)));
     }
+}
+
+/// Returns the dependencies of a routine with a SQL-standard body, other than on its schema.
+///
+/// A body without bindings is bound here, because pg_dump must restore it after what it uses.
+fn routine_with_body(source: &dyn CatalogSource, desc: &Arc<TableDesc>, users: &Users) -> Option<Vec<Row>> {
+    let bound = super::definition::bound(source, &source.text(), |binder| binder.with_bound_body(desc))?;
+    let all = source.reader()?.catalog.dependencies_of(&bound);
+    let all: BTreeSet<_> = all.into_iter().map(|(_, needed)| needed.on).collect();
+    let uses_column = |id: u32| all.iter().any(|on| on.object == id && matches!(on.part, Part::Column(_)));
+    let object = (FUNCTIONS, desc.id);
+    let rows = all.iter().filter_map(|on| match (on.part, *users.get(&on.object)?) {
+        (Part::Column(attnum), _) => Some(needs(object, on.object, attnum, b'n')),
+        (Part::Constraint(index), _) => Some(depends(object, (CONSTRAINTS, constraint_oid(index)), 0, b'n')),
+        (_, RELATIONS) if uses_column(on.object) => None,
+        (_, class) => Some(depends(object, (class, on.object), 0, b'n')),
+    });
+    Some(rows.collect())
 }
 
 /// What constraints and indexes of a table need.

@@ -60,6 +60,7 @@ impl Printer<'_> {
             return self.out;
         }
         self.push("BEGIN ATOMIC\n");
+        self.indent = 1;
         for statement in statements {
             self.statement(statement, false);
             self.push(";\n");
