@@ -229,7 +229,7 @@ impl Binder<'_> {
                 }
                 return Ok(Ok(Scalar::Array { items: converted, ty: to }));
             }
-            Scalar::Call { function, mut args, .. }
+            Scalar::Call { function, mut args, position: written_at, .. }
                 if (std::ptr::eq(function, &ROW) || std::ptr::eq(function, &NAMED_ROW))
                     && from.kind == TypeKind::Record
                     && to.kind.repr() == Repr::Record
@@ -239,7 +239,7 @@ impl Binder<'_> {
                     // The first argument of a whole-row value lists the field names.
                     args.remove(0);
                 }
-                return self.row_as(args, to, context, position).map(Ok);
+                return self.row_as(args, written_at, to, context, position).map(Ok);
             }
             Scalar::Param { index, ty } if ty.kind == TypeKind::Unknown => {
                 let ty = Type::new(to.kind);

@@ -48,6 +48,8 @@ pub struct Notes {
     pub parameters: BTreeMap<usize, (usize, Option<String>)>,
     /// Number of columns that an INSERT supplies, by the position of its table.
     pub insert_widths: BTreeMap<usize, usize>,
+    /// Positions of the fields of each ROW constructor; [`NOWHERE`] for those expanded from `*`.
+    pub row_fields: BTreeMap<usize, Vec<usize>>,
     /// Fields and constraints that are referenced by name.
     pub members: BTreeSet<NamedMember>,
     /// Relations of the catalog, with what is used of them.

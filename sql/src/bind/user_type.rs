@@ -85,7 +85,14 @@ impl Binder<'_> {
         for item in items {
             match self.spread(item)? {
                 Some(fields) => args.extend(fields.into_iter().map(|(_, value)| value)),
-                None => args.push(self.expr(item)?),
+                None => {
+                    self.note(|notes| {
+                        let positions = notes.row_fields.entry(position).or_default();
+                        positions.resize(args.len(), NOWHERE);
+                        positions.push(item.position);
+                    });
+                    args.push(self.expr(item)?);
+                }
             }
         }
         let ty = Type::row_of(&fields_of_row(&args));
@@ -104,10 +111,11 @@ impl Binder<'_> {
         }
     }
 
-    /// A row brought to a composite type, field by field; the inner error: it does not fit.
+    /// A row brought to a composite type, field by field. `written_at` is its constructor's position.
     pub(super) fn row_as(
         &mut self,
         args: Vec<Scalar>,
+        written_at: usize,
         to: Type,
         context: CastContext,
         position: usize,
@@ -120,10 +128,14 @@ impl Binder<'_> {
                 .detail(format!("Input has too {many} columns."));
             return Err(if position == NOWHERE { error } else { error.at(position) });
         }
-        // Casts of the fields would be recorded at `position`, and deparsed as casts of the row.
-        let notes = self.notes.take();
+        // Stored text must record each constant and cast at its field, not at the row.
+        let positions = self
+            .notes
+            .as_ref()
+            .map(|notes| notes.borrow().row_fields.get(&written_at).cloned().unwrap_or_default());
         let args = args.into_iter().zip(&fields).enumerate().map(|(n, (arg, field))| {
-            let value = self.try_coerce(arg, field.ty, context, position)?.map_err(|from| {
+            let at = positions.as_ref().map_or(position, |all| all.get(n).copied().unwrap_or(NOWHERE));
+            let value = self.try_coerce(arg, field.ty, context, at)?.map_err(|from| {
                 let message = format!("cannot cast type record to {}", self.shown(to.kind));
                 let (from, to) = (self.shown(from.kind), self.shown(field.ty.kind));
                 let detail = format!("Cannot cast type {from} to {to} in column {}.", n + 1);
@@ -131,9 +143,7 @@ impl Binder<'_> {
             })?;
             self.belonging(value, field.domain)
         });
-        let args = args.collect::<Result<Vec<_>>>();
-        self.notes = notes;
-        let args = args?;
+        let args = args.collect::<Result<Vec<_>>>()?;
         self.call(&ROW, args, to, position)
     }
 

@@ -80,6 +80,13 @@ CREATE FUNCTION scratched() RETURNS int RETURN (SELECT n FROM scratch);
 SELECT scratched();
 DISCARD TEMP;
 SELECT scratched();
+-- Constants within a row constructor are bound too.
+CREATE TYPE tagged AS (m mood, r regclass);
+CREATE FUNCTION tag() RETURNS tagged RETURN ROW('wild', 'pair')::tagged;
+CREATE VIEW tags AS SELECT ROW('wild', 'pair')::tagged AS tag;
+ALTER TYPE mood RENAME VALUE 'wild' TO 'loud';
+ALTER TABLE pair RENAME TO couple;
+SELECT tag()::text, tag::text FROM tags;
 -- Rules.
 CREATE TABLE history (l int, r text);
 CREATE TABLE item (l int, r text);
