@@ -6,7 +6,7 @@ use cairn_sql::catalog::{TableDesc, store};
 use cairn_sql::session::SqlNode;
 use cairn_txn::{CancelToken, TxnOptions};
 
-use crate::nodes::{Client, with_node};
+use crate::nodes::{Client, with_nodes};
 
 /// Overwrites the stored descriptor of the object called `name`.
 async fn rewrite(node: &Arc<SqlNode>, name: &str, change: impl FnOnce(&mut TableDesc)) {
@@ -18,12 +18,11 @@ async fn rewrite(node: &Arc<SqlNode>, name: &str, change: impl FnOnce(&mut Table
     txn.begin_statement().await.expect("begin");
     store::write(&mut txn, &object).await.expect("write");
     txn.commit().await.expect("commit");
-    node.catch_up(&CancelToken::default()).await.expect("reload the catalog");
 }
 
 #[test]
 fn unbound_definitions_ignore_the_callers_namespace() {
-    with_node(1, |_, node| async move {
+    with_nodes(1, |_, [node, other]| async move {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE SCHEMA app; CREATE TABLE app.numbers AS SELECT 1 AS n").await;
         client.sql("CREATE FUNCTION app.number() RETURNS int RETURN 0").await;
@@ -42,6 +41,9 @@ fn unbound_definitions_ignore_the_callers_namespace() {
         })
         .await;
 
+        // The first node does not reload descriptors that it wrote itself.
+        other.catch_up(&CancelToken::default()).await.expect("reload the catalog");
+        let mut client = Client::new(&other, 2);
         client
             .sql("CREATE TEMP VIEW numbers AS SELECT 666 AS n; CREATE TEMP SEQUENCE counter START 666")
             .await;
