@@ -96,11 +96,8 @@ impl<W: AsyncWrite + Unpin + Send> NoticeRelay<W> {
     pub async fn run(self: Arc<Self>) {
         loop {
             self.added.notified().await;
-            loop {
+            while !self.state.lock().send_due() {
                 sleep(DELAY).await;
-                if self.state.lock().send_due() {
-                    break;
-                }
             }
         }
     }
@@ -195,6 +192,8 @@ impl<W: AsyncWrite + Unpin + Send> NoticeObserver for NoticeRelay<W> {
         let mut message = Vec::new();
         encode_notice(&mut message, severity, notice, self.state.lock().encoding);
         self.add(None, message);
+        // The task runs only when the statement yields, which a busy loop does rarely.
+        self.state.lock().send_due();
     }
 
     fn emptied(&self) {
