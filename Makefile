@@ -16,7 +16,7 @@ GAP_MS ?= 1000
 # Clients that catch errors, which no seed has by itself.
 CATCH := --workload catch,catch,catch,catch,catch,catch
 
-.PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash check fmt clippy
+.PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy
 
 setup: ## installs what is missing
 	@.ci/setup
@@ -98,3 +98,7 @@ check: fmt clippy test
 
 crash: setup ## real crashes, for longer than the suite has time
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'
+
+FUZZ_SECONDS ?= 600
+fuzz: tools ## every fuzz target, or those in FUZZ_TARGETS, for FUZZ_SECONDS each
+	server/fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)

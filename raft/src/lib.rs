@@ -34,7 +34,7 @@ pub mod log;
 pub mod log_reader;
 mod logger;
 mod membership;
-mod message;
+pub mod message;
 mod metrics;
 mod open;
 mod quorum;

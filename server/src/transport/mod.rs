@@ -51,6 +51,7 @@ pub use link::Links;
 use link::Outlet;
 use outgoing::Outgoing;
 use wire::Hello;
+pub use wire::take_frame;
 
 /// Largest frame.
 const MAX_FRAME_BYTES: usize = 16 << 20;

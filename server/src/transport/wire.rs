@@ -243,7 +243,7 @@ impl Frames {
     /// The next frame; none: the stream has ended.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
         loop {
-            if let Some(frame) = take(&mut self.buffer)? {
+            if let Some(frame) = take_frame(&mut self.buffer)? {
                 return Poll::Ready(Ok(Some(frame)));
             }
             if self.buffer.capacity() - self.buffer.len() < READ_BYTES / 4 {
@@ -259,7 +259,7 @@ impl Frames {
 }
 
 /// Takes a frame from what was read, if it is there whole.
-fn take(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
+pub fn take_frame(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
     let Some((&header, rest)) = buffer.split_first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let len = u32::from_le_bytes(header) as usize;
     if len > MAX_FRAME_BYTES {
@@ -302,7 +302,7 @@ mod tests {
             let (mut buffer, mut found) = (BytesMut::new(), Vec::new());
             for chunk in stream.chunks(step) {
                 buffer.put_slice(chunk);
-                while let Some(frame) = take(&mut buffer).unwrap() {
+                while let Some(frame) = take_frame(&mut buffer).unwrap() {
                     found.push(frame);
                 }
             }
@@ -314,6 +314,6 @@ mod tests {
     #[test]
     fn a_frame_beyond_the_limit_is_an_error_before_it_is_there() {
         let header = (MAX_FRAME_BYTES as u32 + 1).to_le_bytes();
-        assert!(take(&mut BytesMut::from(&header[..])).is_err());
+        assert!(take_frame(&mut BytesMut::from(&header[..])).is_err());
     }
 }

@@ -2,6 +2,7 @@
 //! the real binary.
 
 mod function_sweep;
+mod fuzz_targets;
 mod giants;
 mod limits;
 mod process;
