@@ -15,14 +15,25 @@ use super::posix::Groups;
 use super::tree::Node;
 use crate::expr::EvalContext;
 use crate::interrupt;
+use crate::types::json::too_deep;
 use crate::{Result, SqlError};
 
 /// Most steps of a pattern's programs.
 const MOST_STEPS: usize = 50_000;
 
+/// Most nodes that the compiler visits. Empty groups add no step, so they need this limit. It also
+/// bounds the depth of a [`Part`], which visits all nodes below it once more.
+const MAX_VISITS: usize = 500_000;
+
+/// Deepest nesting of nodes, with each back reference replaced by its group.
+const MAX_DEPTH: usize = 1_000;
+
+/// Most repetitions of capturing groups in one match. Each takes a stack frame.
+const MAX_REPETITIONS: usize = 200_000;
+
 /// The stack that a repetition needs at most, and what it gets where there is less.
-const ROOM: usize = 1 << 16;
-const MORE: usize = 1 << 20;
+const ROOM: usize = 1 << 20;
+const MORE: usize = 4 << 20;
 
 enum Step {
     /// One of these characters.
@@ -80,6 +91,8 @@ struct Source<'t> {
     text: &'t str,
     context: &'t EvalContext,
     steps: Cell<u32>,
+    /// Current recursion depth of [`repeat`].
+    repetitions: Cell<usize>,
     /// Why it has ended early.
     failure: OnceCell<SqlError>,
 }
@@ -102,6 +115,8 @@ struct Compiler {
     /// The patterns of groups that are referred to.
     groups: Vec<Node>,
     steps: usize,
+    visits: usize,
+    depth: usize,
 }
 
 impl Compiler {
@@ -114,6 +129,17 @@ impl Compiler {
 
     /// Appends a part's steps, which go on behind themselves.
     fn steps(&mut self, node: &Node, program: &mut Vec<Step>) -> Option<()> {
+        self.visits += 1;
+        if self.visits > MAX_VISITS || self.depth == MAX_DEPTH {
+            return None;
+        }
+        self.depth += 1;
+        self.emit(node, program)?;
+        self.depth -= 1;
+        Some(())
+    }
+
+    fn emit(&mut self, node: &Node, program: &mut Vec<Step>) -> Option<()> {
         match node {
             Node::Set(text) => self.add(program, Step::Set(set_of(text)?)),
             Node::Place(text) => self.add(program, Step::Place(place_of(text)?)),
@@ -385,8 +411,17 @@ fn repeat(
         }
         is_match
     };
-    // As deep as there are repetitions.
-    stacker::maybe_grow(ROOM, MORE, || part.liked(source, start, end).into_iter().any(&mut from))
+    let depth = source.repetitions.get();
+    if depth == MAX_REPETITIONS {
+        let detail = format!("A capturing group of this pattern can repeat at most {MAX_REPETITIONS} times.");
+        let _ = source.failure.set(too_deep().detail(detail));
+        return false;
+    }
+    source.repetitions.set(depth + 1);
+    let is_match =
+        stacker::maybe_grow(ROOM, MORE, || part.liked(source, start, end).into_iter().any(&mut from));
+    source.repetitions.set(depth);
+    is_match
 }
 
 /// The patterns of groups, by their numbers.
@@ -409,7 +444,7 @@ fn collect(node: &Node, groups: &mut Vec<Node>) {
 impl Exact {
     /// Compiles a pattern with so many groups. `None`: it is too complex.
     pub fn new(tree: &Node, groups: usize) -> Option<Exact> {
-        let mut compiler = Compiler { groups: Vec::new(), steps: 0 };
+        let mut compiler = Compiler { groups: Vec::new(), steps: 0, visits: 0, depth: 0 };
         collect(tree, &mut compiler.groups);
         Some(Exact { root: compiler.part(tree)?, groups })
     }
@@ -422,7 +457,13 @@ impl Exact {
         at: usize,
         start: Option<usize>,
     ) -> Result<Option<Groups>> {
-        let source = Source { text, context, steps: Cell::new(0), failure: OnceCell::new() };
+        let source = Source {
+            text,
+            context,
+            steps: Cell::new(0),
+            repetitions: Cell::new(0),
+            failure: OnceCell::new(),
+        };
         let last = start.unwrap_or(text.len());
         let mut starts = (at..=last).filter(|start| text.is_char_boundary(*start));
         let found = starts.find_map(|start| {

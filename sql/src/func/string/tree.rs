@@ -37,6 +37,9 @@ pub(super) enum Node {
 /// Most repetitions that a pattern may ask for.
 const MOST_REPETITIONS: u32 = 255;
 
+/// Deepest nesting of parentheses. Everything that handles a [`Node`] recurses, including its drop.
+const MAX_DEPTH: usize = 250;
+
 impl Node {
     /// Whether some part is such.
     pub fn any(&self, test: &dyn Fn(&Node) -> bool) -> bool {
@@ -121,11 +124,20 @@ pub(super) struct Reader<'a> {
     closed: Vec<usize>,
     /// How deep in look-around: groups have no numbers there.
     looks: usize,
+    /// Number of open parentheses.
+    depth: usize,
 }
 
 impl<'a> Reader<'a> {
     pub fn new(pattern: &'a str, options: Options) -> Reader<'a> {
-        Reader { options, rest: pattern.chars().peekable(), groups: 0, closed: Vec::new(), looks: 0 }
+        Reader {
+            options,
+            rest: pattern.chars().peekable(),
+            groups: 0,
+            closed: Vec::new(),
+            looks: 0,
+            depth: 0,
+        }
     }
 
     /// Reads all of a pattern.
@@ -176,7 +188,16 @@ impl<'a> Reader<'a> {
         let Some(c) = self.rest.next() else { return Err(invalid("invalid escape \\ sequence")) };
         let mut translation = Translation { options: self.options, out: String::new() };
         Ok(Some(match c {
-            '(' => return self.group(),
+            '(' if self.depth == MAX_DEPTH => {
+                let detail = format!("Parentheses can be nested at most {MAX_DEPTH} levels deep.");
+                return Err(invalid("regular expression is too complex").detail(detail));
+            }
+            '(' => {
+                self.depth += 1;
+                let group = self.group();
+                self.depth -= 1;
+                return group;
+            }
             '*' | '+' | '?' => return Err(invalid("quantifier operand invalid")),
             '{' if self.rest.peek().is_some_and(char::is_ascii_digit) => {
                 return Err(invalid("quantifier operand invalid"));
