@@ -190,7 +190,7 @@ impl Binder<'_> {
         let mut bound: Vec<Vec<Scalar>> = bound?;
         if bound.len() == 1 {
             // One row: its expressions are the values, over an input of no columns.
-            let (input, placed) = self.attach(Plan::single_row(), level.applies);
+            let (input, placed) = self.attach(Plan::single_row(), level.applies)?;
             let mut values = bound.pop().expect("one row");
             values.iter_mut().for_each(|v| placed.place(v));
             return Ok((input, values));
@@ -663,7 +663,7 @@ impl Binder<'_> {
             self.level().clause = Clause::Other("UPDATE");
             let mut assignments = self.assignments(&target, &scope.relations[0], &update.assignments)?;
             let applies = std::mem::take(&mut self.level().applies);
-            let (plan, placed) = self.attach(plan, applies);
+            let (plan, placed) = self.attach(plan, applies)?;
             assignments.iter_mut().for_each(|a| placed.place(&mut a.value));
             Ok((plan, assignments))
         })();
@@ -747,7 +747,7 @@ impl Binder<'_> {
         let row = used.iter().map(|(index, ty)| Scalar::Column { index: *index, ty: *ty }).collect();
         let column = |ty: &Type| OutputColumn { name: "?column?".into(), ty: *ty, source: (0, 0) };
         let plan = Plan { op: change(Some(row)), schema: used.values().map(column).collect() };
-        let (plan, placed) = self.attach(plan, applies);
+        let (plan, placed) = self.attach(plan, applies)?;
         items.iter_mut().for_each(|item| placed.place(&mut item.value));
         Ok(project_items(plan, items))
     }

@@ -406,7 +406,12 @@ impl Binder<'_> {
                 })
             }
             "<" | "<=" | ">" | ">=" => {
-                // a < x OR (a = x AND (b < y OR …))
+                // a < x OR (a = x AND (b < y OR …)): each column adds two levels.
+                const MAX_COLUMNS: usize = crate::expr::program::MAX_DEPTH / 2;
+                if pairs.len() > MAX_COLUMNS {
+                    let detail = format!("Operator {symbol} compares rows of at most {MAX_COLUMNS} columns.");
+                    return Err(crate::types::json::too_deep().detail(detail).at(position));
+                }
                 let (l, r) = pairs.next_back().expect("there is a pair");
                 let mut test = self.operator(None, symbol, vec![l, r], position)?;
                 for ((l, l_at), (r, r_at)) in pairs.rev() {

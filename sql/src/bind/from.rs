@@ -422,7 +422,7 @@ impl Binder<'_> {
             };
             let mut predicates = std::mem::take(on);
             let schema = plan.schema.clone();
-            let (attached, placed) = self.attach(plan, subqueries);
+            let (attached, placed) = self.attach(plan, subqueries)?;
             predicates.iter_mut().for_each(|p| placed.place(p));
             let filtered = attached.filter(predicates);
             let exprs =
@@ -475,8 +475,8 @@ impl Binder<'_> {
             }
         }
         let take = |side: &mut Plan| std::mem::replace(side, Plan::single_row());
-        let (new_left, placed) = self.attach(take(left), of_left);
-        let (new_right, other_placed) = self.attach(take(right), of_right);
+        let (new_left, placed) = self.attach(take(left), of_left)?;
+        let (new_right, other_placed) = self.attach(take(right), of_right)?;
         let begin = new_left.schema.len();
         let find = |placed: &Placed, index: usize| {
             placed.0.iter().find(|(number, _)| APPLIED + number == index).map(|(_, place)| *place)

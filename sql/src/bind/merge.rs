@@ -64,7 +64,7 @@ impl Binder<'_> {
             self.levels.pop();
             let mut clause = bound?;
             let placed;
-            (input, placed) = self.attach(input, level.applies);
+            (input, placed) = self.attach(input, level.applies)?;
             clause.scalars_mut().into_iter().for_each(|scalar| placed.place(scalar));
             clauses.push(clause);
         }

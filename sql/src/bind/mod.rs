@@ -393,7 +393,7 @@ impl<'a> Binder<'a> {
 
     /// Puts subqueries of expressions below, and joins what set-returning functions return: each appends a column.
     /// Returns the plan and where the columns are.
-    fn attach(&mut self, mut plan: Plan, applies: Vec<Applied>) -> (Plan, Placed) {
+    fn attach(&mut self, mut plan: Plan, applies: Vec<Applied>) -> Result<(Plan, Placed)> {
         let mut placed = Placed::default();
         let mut waiting = applies;
         while !waiting.is_empty() {
@@ -417,17 +417,17 @@ impl<'a> Binder<'a> {
                     AppliedBy::Window { .. } => windows.push(applied),
                     _ => {
                         placed.0.push((applied.number, plan.schema.len()));
-                        plan = Binder::append(plan, applied);
+                        plan = within_height(Binder::append(plan, applied))?;
                     }
                 }
             }
-            plan = attach_windows(plan, windows, &mut placed);
+            plan = attach_windows(plan, windows, &mut placed)?;
             if !sets.is_empty() {
-                plan = self.attach_sets(plan, sets, &mut placed);
+                plan = self.attach_sets(plan, sets, &mut placed)?;
             }
             waiting = later;
         }
-        (plan, placed)
+        Ok((plan, placed))
     }
 
     /// The plan with one more column.
@@ -453,7 +453,7 @@ impl<'a> Binder<'a> {
 }
 
 /// Adds the columns of window functions: those over the same partitions and order are one operator.
-fn attach_windows(mut plan: Plan, mut windows: Vec<Applied>, placed: &mut Placed) -> Plan {
+fn attach_windows(mut plan: Plan, mut windows: Vec<Applied>, placed: &mut Placed) -> Result<Plan> {
     while !windows.is_empty() {
         let (mut over, mut others) = (None::<window::Over>, Vec::new());
         let mut schema = plan.schema.clone();
@@ -477,10 +477,20 @@ fn attach_windows(mut plan: Plan, mut windows: Vec<Applied>, placed: &mut Placed
             schema.push(column);
             over.get_or_insert(window::Over { partition, order, calls: Vec::new() }).calls.push(call);
         }
-        plan = window::append(plan, over.expect("there was one at least"), schema);
+        plan = within_height(window::append(plan, over.expect("there was one at least"), schema))?;
         windows = others;
     }
-    plan
+    Ok(plan)
+}
+
+/// Fails with 54001 if a flat list of expressions has stacked up too many operators to recurse over.
+fn within_height(plan: Plan) -> Result<Plan> {
+    const MAX_HEIGHT: usize = 3 * MAX_OPERATORS;
+    if crate::optimize::height(&plan) > MAX_HEIGHT {
+        let hint = "The statement has too many windows, subqueries or set-returning functions.";
+        return Err(crate::types::json::too_deep().hint(hint));
+    }
+    Ok(plan)
 }
 
 /// Where columns of [`scope::Applied`] are in the row: number and position.

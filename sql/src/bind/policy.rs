@@ -158,7 +158,7 @@ impl<'a> Binder<'a> {
             Ok(())
         })?;
         let schema = rows.schema.clone();
-        let (rows, placed) = self.attach(rows, applies);
+        let (rows, placed) = self.attach(rows, applies)?;
         predicates.iter_mut().for_each(|predicate| placed.place(predicate));
         let mut input = rows.filter(predicates);
         if input.schema.len() > schema.len() {

@@ -122,11 +122,13 @@ impl Binder<'_> {
         let level = self.levels.pop().expect("it was pushed");
         let (mut limit, mut offset) = (limit?, offset?);
         // The values of subqueries are in a row of their own.
-        let row = (!level.applies.is_empty()).then(|| {
-            let (row, placed) = self.attach(Plan::single_row(), level.applies);
+        let row = if level.applies.is_empty() {
+            None
+        } else {
+            let (row, placed) = self.attach(Plan::single_row(), level.applies)?;
             limit.iter_mut().chain(&mut offset).for_each(|count| placed.place(count));
-            (row, self.slots_for(limit.iter_mut().chain(&mut offset)))
-        });
+            Some((row, self.slots_for(limit.iter_mut().chain(&mut offset))))
+        };
         let schema = plan.schema.clone();
         let plan = Plan { op: Op::Limit { input: Box::new(plan), limit, offset, ties }, schema };
         Ok(match row {
@@ -379,7 +381,7 @@ impl Binder<'_> {
         if level.applies.is_empty() {
             return Ok(Plan { op: Op::Values { rows }, schema });
         }
-        let (plan, placed) = self.attach(Plan::single_row(), level.applies);
+        let (plan, placed) = self.attach(Plan::single_row(), level.applies)?;
         rows.iter_mut().flatten().for_each(|value| placed.place(value));
         if let [exprs] = rows.as_mut_slice() {
             let exprs = std::mem::take(exprs);
@@ -646,7 +648,7 @@ impl Binder<'_> {
             }
             self.note(|notes| grouping.by_key.iter().for_each(|table| notes.use_key(*table)));
             let placed;
-            (plan, placed) = self.attach(plan, before);
+            (plan, placed) = self.attach(plan, before)?;
             grouping.keys.iter_mut().for_each(|k| placed.place(k));
             calls.iter_mut().flat_map(|c| c.scalars_mut()).for_each(|s| placed.place(s));
             let mut schema: Vec<OutputColumn> = Vec::new();
@@ -680,12 +682,12 @@ impl Binder<'_> {
         // Window functions see the rows that HAVING leaves.
         let (applies_of_having, applies) = applies.into_iter().partition(|a| of_having.contains(&a.number));
         let mut placed;
-        (plan, placed) = self.attach(plan, applies_of_having);
+        (plan, placed) = self.attach(plan, applies_of_having)?;
         having.iter_mut().for_each(|scalar| placed.place(scalar));
         plan = plan.filter(having);
         let is_windowed = applies.iter().any(|applied| matches!(applied.by, AppliedBy::Window { .. }));
         let has_sets = applies.iter().any(|applied| matches!(applied.by, AppliedBy::Set(_)));
-        (plan, placed) = self.attach(plan, applies);
+        (plan, placed) = self.attach(plan, applies)?;
         let values = items.iter_mut().map(|i| &mut i.value);
         let values = values.chain(on.iter_mut().map(|(e, _)| e)).chain(sort.iter_mut().map(|k| &mut k.expr));
         values.for_each(|scalar| placed.place(scalar));
@@ -792,7 +794,7 @@ impl Binder<'_> {
     pub(super) fn filter(&mut self, plan: Plan, filter: &Expr) -> Result<Plan> {
         let mut predicates = self.drawn_below(filter, "WHERE")?;
         let applies = std::mem::take(&mut self.level().applies);
-        let (plan, placed) = self.attach(plan, applies);
+        let (plan, placed) = self.attach(plan, applies)?;
         predicates.iter_mut().for_each(|p| placed.place(p));
         Ok(plan.filter(predicates))
     }

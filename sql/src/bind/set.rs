@@ -148,7 +148,12 @@ impl Binder<'_> {
     }
 
     /// Joins the sets of a select list, which go on in step.
-    pub(super) fn attach_sets(&mut self, plan: Plan, sets: Vec<Applied>, placed: &mut Placed) -> Plan {
+    pub(super) fn attach_sets(
+        &mut self,
+        plan: Plan,
+        sets: Vec<Applied>,
+        placed: &mut Placed,
+    ) -> Result<Plan> {
         let (mut sources, mut columns, mut rows) = (Vec::new(), Vec::new(), Vec::new());
         for mut applied in sets {
             let begin = plan.schema.len() + columns.len();
@@ -181,9 +186,9 @@ impl Binder<'_> {
             let (ty, position) = (applied.column.ty, NOWHERE);
             applied.by = AppliedBy::Value(Scalar::Call { function: &ROW, args, ty, position });
             placed.0.push((applied.number, plan.schema.len()));
-            plan = Binder::append(plan, applied);
+            plan = super::within_height(Binder::append(plan, applied))?;
         }
-        plan
+        super::within_height(plan)
     }
 
     /// Functions in FROM.
@@ -199,7 +204,7 @@ impl Binder<'_> {
         let level = self.levels.pop().expect("it was pushed");
         let (mut sources, mut columns): (Vec<_>, Vec<_>) = bound?.into_iter().flatten().unzip();
         self.define_columns(&mut sources, &mut columns, alias, types, calls[0].name.position)?;
-        let (plan, placed) = self.attach(Plan::single_row(), level.applies);
+        let (plan, placed) = self.attach(Plan::single_row(), level.applies)?;
         sources.iter_mut().flat_map(RowSource::scalars_mut).for_each(|arg| placed.place(arg));
         let name = alias.map_or(&calls[0].name.name, |alias| &alias.name.name).clone();
         // A single value without a name of its own goes by that of the whole.

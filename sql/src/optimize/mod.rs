@@ -32,6 +32,7 @@ pub use estimate::{has_outgrown, measure_table, table_rows};
 pub use explain::explain;
 pub use explain_document::{Measured, explain_document};
 pub use implication::implies;
+pub(crate) use walk::height;
 
 use std::cell::Cell;
 

@@ -81,6 +81,11 @@ pub fn count(plan: &Plan) -> usize {
     1 + inputs(plan).into_iter().map(count).sum::<usize>()
 }
 
+/// Returns the number of operators on the longest path from the root to a leaf.
+pub fn height(plan: &Plan) -> usize {
+    1 + inputs(plan).into_iter().map(height).max().unwrap_or(0)
+}
+
 /// Whether it matters how often a plan runs: it calls volatile functions, waits, locks rows or changes them.
 pub fn has_effects(plan: &Plan) -> bool {
     let mut volatile = false;
