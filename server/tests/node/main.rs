@@ -6,6 +6,7 @@ mod fuzz_targets;
 mod giants;
 mod limits;
 mod process;
+mod recursion;
 mod user_types;
 
 use std::process::Command;

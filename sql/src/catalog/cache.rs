@@ -250,7 +250,7 @@ impl Catalog {
     }
 
     /// Objects of which some part may need some part of another one, by OID, those that lie in it left out.
-    pub(super) fn known_users(&self, object: Oid) -> &[Oid] {
+    pub(crate) fn known_users(&self, object: Oid) -> &[Oid] {
         let users = self.users.get_or_init(|| {
             let mut users = SharedMap::default();
             self.all().for_each(|user| add_user(&mut users, user));

@@ -158,6 +158,19 @@ impl TableDesc {
         all.into_iter().filter_map(declared).collect()
     }
 
+    /// Returns the user-defined types that its values directly contain, and its parent tables.
+    pub fn components(&self) -> BTreeSet<Oid> {
+        if self.routine.is_some() {
+            return BTreeSet::new();
+        }
+        let subtype = match self.definition.as_ref().map(|definition| &definition.form) {
+            Some(TypeForm::Range { of, .. } | TypeForm::Multirange(of)) => type_ref(*of),
+            _ => None,
+        };
+        let declared = self.declared_types().into_iter().map(|(_, id)| id);
+        declared.chain(subtype.map(|ty| ty.object)).chain(self.parents.iter().copied()).collect()
+    }
+
     fn own(&self, part: Part) -> ObjectRef {
         ObjectRef { object: self.id, part }
     }

@@ -9,7 +9,7 @@ use super::{Ddl, not_a};
 use crate::ast::{FieldChange, Ident, TypeName};
 use crate::catalog::dependency::{Dependency, ObjectRef, Part};
 use crate::catalog::{Oid, RelationKind, TableDesc, TypeDesc, TypeForm};
-use crate::types::{Datum, Field, Record, TypeKind};
+use crate::types::{Datum, Record, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
 /// Something that needs a type.
@@ -51,7 +51,7 @@ impl Reshape {
                         record.fields.iter().map(|(kind, own)| (*kind, self.value(*kind, own))).collect()
                     }
                 };
-                Datum::Record(Arc::new(Record { fields, names: record.names.clone() }))
+                Datum::Record(Arc::new(Record::new(fields, record.names.clone())))
             }
             other => other.clone(),
         }
@@ -78,14 +78,7 @@ impl Ddl<'_> {
                 Some(_) => Err(duplicate_column(&name.name, &found.name)),
                 None => Ok(()),
             };
-            let field = |name: &Ident, ty: &TypeName| -> Result<Field> {
-                let field = self.bind(|binder| binder.new_field(name, ty))?;
-                if self.is_made_of(field.ty.kind, found.id) {
-                    let message = format!("composite type {} cannot be made a member of itself", found.name);
-                    return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
-                }
-                Ok(field)
-            };
+            let field = |name: &Ident, ty: &TypeName| self.bind(|binder| binder.new_field(name, ty));
             match change {
                 FieldChange::Add(name, ty) => {
                     is_new(name)?;
@@ -140,10 +133,16 @@ impl Ddl<'_> {
 
     /// Whether values of a type have such of a composite type in them.
     fn is_made_of(&self, kind: TypeKind, composite: Oid) -> bool {
-        let kind = kind.element().unwrap_or(kind);
         let catalog = self.catalog();
-        let fields = catalog.get(kind.oid()).and_then(|ty| ty.fields()).unwrap_or_default();
-        kind.oid() == composite || fields.iter().any(|field| self.is_made_of(field.ty.kind, composite))
+        let (mut pending, mut visited) = (vec![kind], BTreeSet::new());
+        while let Some(kind) = pending.pop() {
+            let id = kind.element().unwrap_or(kind).oid();
+            if visited.insert(id) {
+                let fields = catalog.get(id).and_then(|ty| ty.fields()).unwrap_or_default();
+                pending.extend(fields.iter().map(|field| field.ty.kind));
+            }
+        }
+        visited.contains(&composite)
     }
 
     /// What needs a type, itself or by way of others that are made of it.

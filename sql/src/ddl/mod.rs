@@ -29,6 +29,7 @@ mod identity;
 pub mod index;
 mod inheritance;
 mod large_object;
+mod nesting;
 pub mod online;
 mod operator;
 mod partition;
@@ -335,6 +336,7 @@ impl Ddl<'_> {
         self.check_named_members(&table)?;
         self.may_declare(&table)?;
         self.hold_needed(&table).await?;
+        Box::pin(self.check_nesting(&table)).await?;
         let last = self.catalog().get(table.id).map_or(0, |last| last.version);
         table.version = table.version.max(last) + 1;
         match table.is_temporary() {

@@ -176,7 +176,7 @@ pub static ASSIGN_FIELD: Builtin = Builtin::new(
         let known = fields.len();
         fields.extend(blank.fields.iter().skip(known).cloned());
         fields[int4(&a[2]) as usize].1 = a[3].clone();
-        Ok(Datum::record(fields))
+        Datum::record(fields).checked_nesting()
     }),
 )
 .sees_null();

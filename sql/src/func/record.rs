@@ -13,7 +13,8 @@ pub static ROW: Builtin = Builtin::new(
     &[Any],
     Record,
     Body::Typed(|_, types, a| {
-        Ok(Datum::record(types.iter().zip(a).map(|(ty, value)| (ty.kind, value.clone())).collect()))
+        Datum::record(types.iter().zip(a).map(|(ty, value)| (ty.kind, value.clone())).collect())
+            .checked_nesting()
     }),
 )
 .stable()
@@ -27,8 +28,8 @@ pub static NAMED_ROW: Builtin = Builtin::new(
     Record,
     Body::Typed(|_, types, a| {
         let fields = types.iter().zip(a).skip(1).map(|(ty, value)| (ty.kind, value.clone())).collect();
-        Ok(Datum::Record(Arc::new(types::Record { fields, names: Some(array(&a[0]).clone()) }))
-            .within_budget())
+        let record = types::Record::new(fields, Some(array(&a[0]).clone()));
+        Datum::Record(Arc::new(record)).within_budget().checked_nesting()
     }),
 )
 .stable()

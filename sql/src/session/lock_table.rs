@@ -62,7 +62,7 @@ impl Session {
                     break;
                 }
                 let current = self.derived().view.acting.current.id;
-                self.lock_relation(&found, mode, current, &mut Vec::new()).await?;
+                self.lock_relation(&found, mode, current, 0, &mut Vec::new()).await?;
                 locked = Some(found.id);
             }
         }
@@ -76,12 +76,17 @@ impl Session {
         relation: &TableDesc,
         mode: Mode,
         role: Oid,
+        depth: usize,
         done: &mut Vec<(Oid, Oid)>,
     ) -> Result<()> {
         if done.contains(&(relation.id, role)) {
             return Ok(());
         }
         done.push((relation.id, role));
+        // CREATE OR REPLACE can grow a chain of views from the bottom, beyond what a query may read.
+        if depth > crate::parse::MAX_DEPTH {
+            return Err(crate::types::json::too_deep());
+        }
         if !is_lockable(relation) {
             let message = format!("cannot lock relation \"{}\"", relation.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
@@ -127,7 +132,7 @@ impl Session {
         for below in &view.relations {
             let found = self.derived().view.catalog.get(below.id).cloned();
             if let Some(found) = found.filter(|found| is_lockable(found)) {
-                Box::pin(self.lock_relation(&found, mode, role, done)).await?;
+                Box::pin(self.lock_relation(&found, mode, role, depth + 1, done)).await?;
             }
         }
         Ok(())

@@ -334,7 +334,7 @@ fn record_of(mut bytes: &[u8]) -> Result<Record> {
         fields.push((kind, take_item(&mut bytes, kind)?));
     }
     let names = if count & NAMED != 0 { Some(Arc::new(array_of(bytes, TypeKind::TextArray)?)) } else { None };
-    Ok(Record { fields, names })
+    Ok(Record::new(fields, names))
 }
 
 fn array_of(mut bytes: &[u8], kind: TypeKind) -> Result<Array> {

@@ -197,7 +197,7 @@ impl Datum {
 
     /// A composite value.
     pub fn record(fields: Vec<(TypeKind, Datum)>) -> Datum {
-        Datum::Record(Arc::new(Record { fields, names: None })).within_budget()
+        Datum::Record(Arc::new(Record::new(fields, None))).within_budget()
     }
 
     /// Interrupts the statement unless the memory budget has room for a flat copy of this array or

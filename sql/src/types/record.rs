@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 
 use super::context::TextContext;
 use super::text::BLANKS;
-use super::{Array, Datum, Type, TypeKind, parse_text, write_text};
+use super::{Array, Datum, Repr, Type, TypeKind, parse_text, write_text};
 use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
@@ -18,6 +18,41 @@ pub struct Record {
     pub fields: Vec<(TypeKind, Datum)>,
     /// Texts: the names of the fields, where the value is a row of a query and its type does not tell.
     pub names: Option<Arc<Array>>,
+    /// Levels of records in this value, itself included.
+    nesting: usize,
+}
+
+/// Deepest nesting of records. Comparing, encoding and dropping a value all recurse.
+const MAX_NESTING: usize = 256;
+
+impl Record {
+    /// Creates a record. If it has no declared type, follow with [`Datum::checked_nesting`].
+    pub fn new(fields: Vec<(TypeKind, Datum)>, names: Option<Arc<Array>>) -> Record {
+        let nesting = 1 + fields.iter().map(|(_, value)| value.nesting()).max().unwrap_or(0);
+        Record { fields, names, nesting }
+    }
+}
+
+impl Datum {
+    /// Fails with 54001 if records are nested too deeply. The catalog bounds declared types, but a
+    /// loop can wrap an anonymous record in another any number of times.
+    pub fn checked_nesting(self) -> Result<Datum> {
+        if self.nesting() > MAX_NESTING {
+            let detail = format!("Records can be nested at most {MAX_NESTING} levels deep.");
+            return Err(super::json::too_deep().detail(detail));
+        }
+        Ok(self)
+    }
+
+    fn nesting(&self) -> usize {
+        match self {
+            Datum::Record(record) => record.nesting,
+            Datum::Array(array) if array.element.repr() == Repr::Record => {
+                array.items.iter().map(Datum::nesting).max().unwrap_or(0)
+            }
+            _ => 0,
+        }
+    }
 }
 
 /// A field of a composite type.

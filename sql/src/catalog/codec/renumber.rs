@@ -78,7 +78,7 @@ impl Renumbering {
             Datum::Record(record) => {
                 let fields =
                     record.fields.iter().map(|(kind, own)| (self.kind(*kind), self.value(own))).collect();
-                Datum::Record(Arc::new(Record { fields, names: record.names.clone() }))
+                Datum::Record(Arc::new(Record::new(fields, record.names.clone())))
             }
             other => other.clone(),
         }

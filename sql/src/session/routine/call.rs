@@ -336,7 +336,8 @@ impl Session {
                 let Some(batch) = buffer.read(n)? else { break };
                 let kinds: Vec<TypeKind> = called.columns.iter().map(|field| field.ty.kind).collect();
                 let record = |i| Datum::record(kinds.iter().copied().zip(batch.row(i)).collect());
-                let rows: Vec<Datum> = (0..batch.len()).map(record).collect();
+                let rows =
+                    (0..batch.len()).map(|i| record(i).checked_nesting()).collect::<Result<Vec<_>>>()?;
                 let column = crate::batch::Column::from_datums(called.result.kind, &rows);
                 whole.hold(Batch::new(vec![Arc::new(column)], rows.len()));
             }

@@ -183,7 +183,7 @@ impl Session {
                 if let Some(value) = value {
                     self.return_value(frame, *value).await?;
                 } else {
-                    self.return_outputs(frame);
+                    self.return_outputs(frame)?;
                 }
                 return Ok(true);
             }
@@ -197,7 +197,7 @@ impl Session {
                     let what = if routine.is_trigger { "trigger procedure" } else { "function" };
                     return Err(no_return(what));
                 }
-                self.return_outputs(frame);
+                self.return_outputs(frame)?;
                 return Ok(true);
             }
             Step::ReturnNext(value) => {
@@ -461,7 +461,7 @@ impl Session {
     }
 
     /// What the arguments that come out make.
-    fn return_outputs(&mut self, frame: &mut Frame) {
+    fn return_outputs(&mut self, frame: &mut Frame) -> Result<()> {
         let routine = frame.routine.clone();
         frame.returned = match routine.outputs.as_slice() {
             [] if routine.result.kind == TypeKind::Void && !routine.code.is_sql => Datum::text(""),
@@ -469,9 +469,10 @@ impl Session {
             [one] if !routine.returns_row() => frame.get(*one).clone(),
             outputs => {
                 let field = |slot: &usize| (routine.code.slots[*slot].ty.kind, frame.get(*slot).clone());
-                Datum::record(outputs.iter().map(field).collect())
+                Datum::record(outputs.iter().map(field).collect()).checked_nesting()?
             }
         };
+        Ok(())
     }
 
     /// The columns of a row that RETURN NEXT has as one value.
@@ -590,6 +591,7 @@ impl Session {
                     true => {
                         let kinds = if wanted.is_empty() { &given } else { &wanted };
                         Datum::record(kinds.iter().map(|field| field.ty.kind).zip(row).collect())
+                            .checked_nesting()?
                     }
                     false => row.into_iter().next().unwrap_or(Datum::Null),
                 };

@@ -203,7 +203,7 @@ impl Session {
                 let known = row.len();
                 row.extend(fields.iter().skip(known).map(|field| (field.ty.kind, Datum::Null)));
                 row[at].1 = value;
-                frame.assign(*slot, Datum::record(row))
+                frame.assign(*slot, Datum::record(row).checked_nesting()?)
             }
             Target::Part(base, part) => {
                 let (whole, ty) = match &**base {
@@ -276,7 +276,7 @@ impl Session {
             };
             fields.push((field.ty.kind, value));
         }
-        Ok(Datum::record(fields))
+        Datum::record(fields).checked_nesting()
     }
 
     /// Gives variables the columns of a row; no row: NULL.
@@ -295,7 +295,7 @@ impl Session {
                     frame.reshape(*slot, Shape { ty, fields: Some(columns.clone()) });
                     let row = row.unwrap_or_else(|| vec![Datum::Null; columns.len()]);
                     let values = columns.iter().map(|field| field.ty.kind).zip(row).collect();
-                    frame.put(*slot, Datum::record(values));
+                    frame.put(*slot, Datum::record(values).checked_nesting()?);
                     return Ok(());
                 };
                 let value = match row {
