@@ -20,5 +20,6 @@ WITH calls(call, types) AS (
     UNION ALL
     SELECT '?1::' || oid::regtype, ARRAY['text'::regtype::oid] FROM pg_type WHERE typtype IN ('b', 'r', 'm')
 )
-SELECT 'SELECT count(x::text) FROM (SELECT ' || call || ' LIMIT 10) s(x)', types::regtype[]::text[]
+SELECT 'SELECT count(x::text) FROM (SELECT ' || call || ' LIMIT 10) s(x)',
+       ARRAY(SELECT format_type(t, NULL) FROM unnest(types) t)
 FROM calls ORDER BY 1, 2

@@ -6,7 +6,7 @@ SELECT repeat('a', 301) ~ '^(a+)(a+)(a+)(a+)(a+)\1\2\3\4\5$'
 SELECT translate(repeat('a', 1000000), repeat('b', 1000000), '')
 SELECT ltrim(repeat('a', 3000000), repeat('b', 3000000) || 'a')
 SELECT position((repeat('0', 100000) || '1')::varbit IN repeat('0', 1000000)::varbit)
-SELECT ln(9e131071)
+SELECT max(ln(n + 1e-16383)) FROM numbers
 SELECT crypt('secret', '$2a$31$abcdefghijklmnopqrstuu')
 SELECT ts_headline('simple', repeat('a ', 100000), 'a & b', 'MaxWords=10000')
 SELECT ('[' || repeat('[1],', 100000) || '[2]]')::jsonb @> ('[' || repeat('[2],', 100000) || '[2]]')::jsonb

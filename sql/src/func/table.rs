@@ -160,7 +160,9 @@ static FUNCTIONS: &[TableFunction] = &[
     function!("pg_options_to_table", [TypeKind::TextArray], ["option_name" Text, "option_value" Text], |_, a| {
         let options = array(&a[0]).clone();
         Ok(Box::new((0..options.items.len()).map(move |i| {
-            let option = text(&options.items[i]);
+            let Some(option) = options.items[i].as_str() else {
+                return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, "null array element not allowed in this context"));
+            };
             let (name, value) = option.split_once('=').map_or((option, Datum::Null), |(n, v)| (n, Datum::text(v)));
             Ok(vec![Datum::text(name), value])
         })))

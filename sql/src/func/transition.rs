@@ -188,7 +188,8 @@ fn with_integers(a: &[Datum]) -> Result<Datum> {
         value => [1, value.as_i64().unwrap_or(0)],
     };
     let sum = sum.checked_add(value).ok_or_else(|| out_of_range("bigint"))?;
-    Ok(Datum::array(Int8, vec![Datum::Int8(count + more), Datum::Int8(sum)]))
+    let count = count.checked_add(more).ok_or_else(|| out_of_range("bigint"))?;
+    Ok(Datum::array(Int8, vec![Datum::Int8(count), Datum::Int8(sum)]))
 }
 
 static COUNTS: &[Builtin] = &[

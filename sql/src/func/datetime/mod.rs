@@ -107,8 +107,8 @@ fn make_date(year: i32, month: i32, day: i32) -> Result<i64> {
 
 fn make_time(hour: i32, minute: i32, second: f64) -> Result<i64> {
     let valid = (0..=24).contains(&hour) && (0..60).contains(&minute) && (0.0..=60.0).contains(&second);
-    let micros = (i64::from(hour) * 3600 + i64::from(minute) * 60) * MICROS_PER_SECOND
-        + (second * 1e6).round_ties_even() as i64;
+    let micros = ((i64::from(hour) * 3600 + i64::from(minute) * 60) * MICROS_PER_SECOND)
+        .saturating_add((second * 1e6).round_ties_even() as i64);
     if !valid || micros > MICROS_PER_DAY {
         return Err(SqlError::new(
             SqlState::DATETIME_OVERFLOW,

@@ -374,8 +374,9 @@ fn decode(s: &str, encoding: &str) -> Result<Datum> {
                     b'0'..=b'9' => c - b'0' + 52,
                     b'+' => 62,
                     b'/' => 63,
+                    b'=' if padding > 0 => 0,
                     b'=' if count >= 2 => {
-                        padding += 1;
+                        padding = 4 - count;
                         0
                     }
                     _ => {

@@ -117,6 +117,14 @@ fn result_scale(weight: i64, scales: &[i64]) -> i64 {
 
 /// ln of digits/10^scale at scale `to`.
 fn ln_at(digits: &BigInt, scale: i64, to: i64) -> BigInt {
+    // The working precision below grows with the magnitude, so take out a large power of ten first:
+    // ln(m × 10^k) = ln(m) + k × ln(10). As k has at most 6 digits, the guard digits cover its error.
+    let count = digit_count(digits);
+    if (count - scale).abs() > 100 {
+        let w = to + 2 * GUARD;
+        let sum = ln_at(&to_scale(digits, count, w), w, w) + ln_at(&BigInt::from(10), 0, w) * (count - scale);
+        return drop_digits(&sum, w - to);
+    }
     let w = to + GUARD + digit_count(digits).saturating_sub(scale).max(scale.min(40));
     drop_digits(&ln_fixed(&to_scale(digits, scale, w.max(scale)), w.max(scale)), w.max(scale) - to)
 }
@@ -238,8 +246,10 @@ impl Numeric {
         }
         let negative = b.is_negative() && exponent.rem(&Numeric::from(2i64))?.signum() != 0;
         let b = b.abs();
-        let estimate =
-            Finite(bigdecimal::BigDecimal::new(ln_at(&b, bs, 20), 20)).to_f64() * exponent.to_f64();
+        // A large exponent magnifies a logarithm close to 0, whose first digit is within the base's scale.
+        let precision = 20 + (digit_count(&e) - es).min(bs).max(0);
+        let product = to_scale(&(ln_at(&b, bs, precision) * e.as_ref()), precision + es, 20);
+        let estimate = Finite(bigdecimal::BigDecimal::new(product, 20)).to_f64();
         if estimate.abs() > 6020.0 {
             return if estimate > 0.0 {
                 Err(overflow())

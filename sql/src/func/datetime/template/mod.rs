@@ -87,7 +87,7 @@ fn field_at(text: &str) -> Option<(&'static str, Case)> {
             return Some((*name, Case::Lower));
         }
         let is_word = matches!(*name, "MONTH" | "MON" | "DAY" | "DY");
-        (is_word && given[..1] == name[..1] && given[1..] == name[1..].to_lowercase())
+        (is_word && given.starts_with(&name[..1]) && given[1..] == name[1..].to_lowercase())
             .then_some((*name, Case::Title))
     };
     NAMES.iter().find_map(found)
