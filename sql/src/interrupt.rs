@@ -112,6 +112,11 @@ pub(crate) fn postpone_cancel() {
     POSTPONED_POLLS.set(4);
 }
 
+/// Splits the input of a library routine that cannot be interrupted, with a checkpoint before each chunk.
+pub(crate) fn chunks(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.chunks(1 << 20).interruptible()
+}
+
 /// Adds checkpoints to iterators.
 pub(crate) trait Interruptible: Iterator + Sized {
     /// Passes a [`checkpoint`] before each item.

@@ -7,6 +7,7 @@ use super::spans::{self, Condition, Values};
 use crate::Result;
 use crate::expr::{EvalContext, Program};
 use crate::func::{Comparison, like_prefix, regex_prefix};
+use crate::interrupt;
 use crate::plan::physical::{Access, KeyCondition, Pattern};
 use crate::storage::entry::{TableLayout, put_term};
 use crate::storage::inverted::{Search, wanted};
@@ -243,7 +244,8 @@ impl Compiled {
                     (key, end)
                 };
                 // Whatever part of the key they are of, terms are its first element.
-                (0, wanted(&value, program.ty().kind, *search).into_iter().map(span).collect())
+                let terms = interrupt::catch(|| Ok(wanted(&value, program.ty().kind, *search)))?;
+                (0, terms.into_iter().map(span).collect())
             }
         };
         Ok(Condition::Column(column, values))

@@ -37,7 +37,7 @@ use crate::session::Event;
 use crate::storage::EXISTENCE_LOCK;
 use crate::storage::entry::{IndexLayout, TableLayout};
 use crate::storage::key::{self, PREFIX_LEN};
-use crate::types::{Datum, TextContext, TypeKind, is_equal, text_of};
+use crate::types::{Datum, TextContext, TypeKind, is_equal, text_for_message, text_of};
 use crate::{Result, SqlError, SqlState};
 
 /// Keys that went away, and references, which are looked at together.
@@ -295,7 +295,17 @@ fn positions(table: &TableDesc, columns: &[i16]) -> Vec<usize> {
 /// between equal keys, such as from 1.0 to 1.00 or in the case of a `citext`.
 fn is_identical(a: &Datum, b: &Datum, kind: TypeKind) -> bool {
     let text = |value| text_of(value, kind.into(), &TextContext::default());
-    is_equal(a, b, kind) && (key::is_exact(kind) || text(a) == text(b))
+    // The text of a nested value can be exponentially larger than the value.
+    is_equal(a, b, kind)
+        && match (a, b) {
+            (Datum::Array(a), Datum::Array(b)) => {
+                a.items.iter().zip(&b.items).all(|(x, y)| is_identical(x, y, a.element))
+            }
+            (Datum::Record(a), Datum::Record(b)) => {
+                a.fields.iter().zip(&b.fields).all(|((kind, x), (_, y))| is_identical(x, y, *kind))
+            }
+            _ => key::is_exact(kind) || text(a) == text(b),
+        }
 }
 
 /// The key of a row in a unique index; `None`: it has a NULL there.
@@ -586,7 +596,7 @@ fn describe(table: &TableDesc, columns: &[usize], row: &[Datum], text: &TextCont
     }
     let names: Vec<&str> = columns.iter().map(|column| table.columns[*column].name.as_str()).collect();
     let value = |column: &usize| {
-        let shown = text_of(&row[*column], table.columns[*column].ty, text);
+        let shown = text_for_message(&row[*column], table.columns[*column].ty, text);
         shown.map_or("null".to_owned(), |shown| shown.to_string())
     };
     let values: Vec<String> = columns.iter().map(value).collect();

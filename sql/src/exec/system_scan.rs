@@ -11,6 +11,7 @@ use crate::batch::{Batch, Column};
 use crate::catalog::system::{CatalogSource, Row, Rows, SystemView};
 use crate::expr::{Program, Scalar};
 use crate::inspect::{StoreRows, Wanted};
+use crate::interrupt;
 use crate::{Result, SqlError, SqlState};
 
 /// A scan of a system view.
@@ -148,7 +149,7 @@ impl SystemScan {
             // Some are on other nodes.
             cx.node.look_elsewhere().await;
         }
-        let rows = rows(&*source);
+        let rows = interrupt::catch(|| Ok(rows(&*source)))?;
         if !source.is_lasting() {
             return Ok(batch(view, &self.plan.columns, &rows));
         }

@@ -23,7 +23,7 @@ use crate::session::Event;
 use crate::statistics::{RowChange, TableKey};
 use crate::storage::entry::{EntryKind, IndexLayout, TableLayout};
 use crate::storage::key::PREFIX_LEN;
-use crate::types::{Datum, TextContext, TypeKind, is_equal, text_of};
+use crate::types::{Datum, TextContext, TypeKind, is_equal, text_for_message};
 use crate::{Result, SqlError, SqlState};
 
 /// A table to write to.
@@ -804,7 +804,7 @@ impl TableWriter {
 /// A row's values as PostgreSQL shows them in details.
 fn describe_row(row: &[(&ColumnDesc, &Datum)], text: &TextContext) -> String {
     const LONGEST: usize = 64;
-    let values = row.iter().map(|(column, value)| match text_of(value, column.ty, text) {
+    let values = row.iter().map(|(column, value)| match text_for_message(value, column.ty, text) {
         None => "null".to_owned(),
         Some(shown) if shown.len() <= LONGEST => shown.to_string(),
         Some(shown) => {
@@ -860,7 +860,7 @@ pub fn describe_key(
     // It was computed before.
     let values = layout.indexes[position].values(row).unwrap_or_default();
     let shown = |(part, value): (&IndexColumn, &Datum)| {
-        let shown = text_of(value, part.ty(table), text);
+        let shown = text_for_message(value, part.ty(table), text);
         shown.map_or("null".to_owned(), |s| s.to_string())
     };
     let values: Vec<String> = index.columns.iter().zip(&values).map(shown).collect();

@@ -17,7 +17,7 @@ use crate::expr::{EvalContext, Program, Scalar};
 use crate::storage::key::{put_datum, take_datum};
 use crate::storage::row::KeyColumn;
 use crate::types::partition_hash::partition_hash;
-use crate::types::{Datum, TypeKind, text_of};
+use crate::types::{Datum, TypeKind, text_for_message};
 use crate::{Result, SqlError, SqlState};
 
 /// See the module.
@@ -328,7 +328,7 @@ impl Partitions {
         let names: Vec<String> =
             parts.map(|part| readable(&part_of_key(&self.table, part, true), &eval.text)).collect();
         let shown = |(value, program): (&Datum, &Program)| {
-            text_of(value, program.ty(), &eval.text)
+            text_for_message(value, program.ty(), &eval.text)
                 .map_or_else(|| "null".to_owned(), |text| text.to_string())
         };
         let values: Vec<String> = key.iter().zip(&self.values).map(shown).collect();

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::routine::Collected;
 use super::{Format, ResultSink, Session};
 use crate::func::all_functions;
+use crate::interrupt;
 use crate::parse::quote_identifier;
 use crate::types::encoding::Way;
 use crate::types::{write_binary, write_text};
@@ -40,7 +41,10 @@ impl Session {
         let encoding = self.settings.encoding();
         let sent = match format {
             Format::Text => {
-                write_text(&row[0], column.ty, &context, &mut out);
+                interrupt::catch(|| {
+                    write_text(&row[0], column.ty, &context, &mut out);
+                    Ok(())
+                })?;
                 encoding.text(&out, Way::Out)?
             }
             Format::Binary => {

@@ -20,7 +20,7 @@ use crate::role::Role;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{PREFIX_LEN, take_datum};
 use crate::storage::{ADVISORY_LOCK, DATA, EXISTENCE_LOCK, NAME_LOCK, NOTIFY_LOCK, OBJECT_LOCK, ids};
-use crate::types::{TextContext, text_of};
+use crate::types::{TextContext, text_for_message};
 use crate::{SqlError, SqlState};
 
 /// Statements that are remembered of a session.
@@ -213,7 +213,9 @@ fn describe_key(table: &TableDesc, position: usize, mut key: &[u8], text: &TextC
         }
         let value = take_datum(&mut key, column.kind).ok()?;
         names.push(part_of_key(table, part, true));
-        values.push(text_of(&value, part.ty(table), text).map_or("null".to_owned(), |text| text.to_string()));
+        values.push(
+            text_for_message(&value, part.ty(table), text).map_or("null".to_owned(), |text| text.to_string()),
+        );
     }
     Some(format!("({})=({})", names.join(", "), values.join(", ")))
 }

@@ -33,6 +33,7 @@ use crate::ddl::builder::Filling;
 use crate::ddl::{Ddl, SchemaChanges};
 use crate::exec::{Memory, Meters};
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::notify::listeners::Change;
 use crate::plan::needs::Needs;
 use crate::plan::readable::readable;
@@ -528,8 +529,10 @@ impl Session {
         };
         if !options.analyze {
             return Ok(match options.document {
-                Some(format) => vec![explain_document(plan, format, options, None, None)],
-                None => explain(plan, options, None),
+                Some(format) => {
+                    vec![interrupt::catch(|| Ok(explain_document(plan, format, options, None, None)))?]
+                }
+                None => interrupt::catch(|| Ok(explain(plan, options, None)))?,
             });
         }
         let clock = self.node.db().store().env().clock.clone();
@@ -554,9 +557,11 @@ impl Session {
         let millis = (clock.monotonic_nanos() - start) as f64 / 1e6;
         if let Some(format) = options.document {
             let millis = options.summary.then_some(millis);
-            return Ok(vec![explain_document(plan, format, options, Some(&meters.read()), millis)]);
+            return Ok(vec![interrupt::catch(|| {
+                Ok(explain_document(plan, format, options, Some(&meters.read()), millis))
+            })?]);
         }
-        let mut lines = explain(plan, options, Some(&meters.read()));
+        let mut lines = interrupt::catch(|| Ok(explain(plan, options, Some(&meters.read()))))?;
         if options.summary {
             lines.push(format!("Execution Time: {millis:.3} ms"));
         }

@@ -7,6 +7,7 @@ use cairn_txn::{Scan, Txn, TxnError};
 use crate::Result;
 use crate::catalog::statistics::Values;
 use crate::catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats};
+use crate::interrupt;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{self, PREFIX_LEN};
 use crate::storage::row::RowLayout;
@@ -219,5 +220,7 @@ fn statistics(mut values: Vec<Datum>, rows: f64, ty: Type, target: usize) -> Col
     };
     let fraction = |count: usize| count as f64 / seen as f64;
     let common = common.iter().map(|(place, count)| (values[*place].clone(), fraction(*count))).collect();
-    ColumnStats::new(told, nulls, Values { common, bounds }, ty)
+    // The values are stored as text, which for nested records can exceed any memory budget.
+    interrupt::catch(|| Ok(ColumnStats::new(told, nulls, Values { common, bounds }, ty)))
+        .unwrap_or_else(|_| ColumnStats::new(told, nulls, Values::default(), ty))
 }

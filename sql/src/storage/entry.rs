@@ -13,6 +13,7 @@ use super::row::{KeyColumn, RowLayout};
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::catalog::{IndexColumn, IndexDesc, Oid, RowExpression, TableDesc};
 use crate::expr::{EvalContext, Program};
+use crate::interrupt;
 use crate::types::{Datum, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
@@ -269,7 +270,7 @@ impl IndexLayout {
             if value.is_null() {
                 continue;
             }
-            for term in terms(&value, part.kept) {
+            for term in interrupt::catch(|| Ok(terms(&value, part.kept)))? {
                 let mut key = self.prefix.to_vec();
                 put_term(&mut key, n, &term);
                 key.extend_from_slice(primary_key);

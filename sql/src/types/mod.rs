@@ -56,7 +56,7 @@ pub use name::{bare_name, format_type, type_by_name};
 pub use order::{compare, hash, hash_into, is_equal};
 pub use range::Multirange;
 pub use record::{Field, Record};
-pub use text::{parse_text, text_of, write_text};
+pub use text::{parse_text, text_for_message, text_of, write_text};
 
 /// A type with its modifier (PostgreSQL's `atttypmod`; -1: none).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -77,6 +77,12 @@ pub fn text_of(value: &Datum, ty: Type, context: &TextContext) -> Option<Arc<str
     }
 }
 
+/// Like [`text_of`], for a value in an error message. Returns "..." if an interrupt stops the conversion:
+/// the text of a small nested record can be huge, because quoting doubles it at each level.
+pub fn text_for_message(value: &Datum, ty: Type, context: &TextContext) -> Option<Arc<str>> {
+    interrupt::catch(|| Ok(text_of(value, ty, context))).unwrap_or_else(|_| Some("...".into()))
+}
+
 /// Appends a decimal integer.
 pub fn write_i64(value: i64, out: &mut Vec<u8>) {
     let mut buffer = [0u8; 20];

@@ -11,6 +11,7 @@ use super::args::*;
 use super::string::digest::{md5, sha1, sha224, sha256, sha384, sha512};
 use super::{Body, Builtin};
 use crate::expr::EvalContext;
+use crate::interrupt;
 use crate::types::Datum;
 use crate::types::builtin::{Bytea, Int4, Text};
 use crate::{Result, SqlError, SqlState};
@@ -45,12 +46,14 @@ impl Digest {
 
 fn hmac_with<D: EagerHash>(key: &[u8], data: &[u8]) -> Vec<u8> {
     let mac = Hmac::<D>::new_from_slice(key).expect("HMAC accepts keys of any length");
-    mac.chain_update(data).finalize().into_bytes().to_vec()
+    interrupt::chunks(data).fold(mac, |mac, chunk| mac.chain_update(chunk)).finalize().into_bytes().to_vec()
 }
 
 fn hmac_sha1(key: &[u8], data: &[u8]) -> Vec<u8> {
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key);
-    ring::hmac::sign(&key, data).as_ref().to_vec()
+    let mut context = ring::hmac::Context::with_key(&key);
+    interrupt::chunks(data).for_each(|chunk| context.update(chunk));
+    context.sign().as_ref().to_vec()
 }
 
 fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {

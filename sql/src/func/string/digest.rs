@@ -1,11 +1,12 @@
 //! Digests.
 
 use md5::Md5;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
+use crate::interrupt;
 use crate::types::Datum;
 use crate::types::builtin::{Bytea, Text};
 
@@ -24,30 +25,36 @@ pub(super) static FUNCTIONS: &[Builtin] = &[
 
 /// SHA-1 (FIPS 180-4).
 pub fn sha1(data: &[u8]) -> Vec<u8> {
-    digest(&SHA1_FOR_LEGACY_USE_ONLY, data).as_ref().to_vec()
+    let mut context = Context::new(&SHA1_FOR_LEGACY_USE_ONLY);
+    interrupt::chunks(data).for_each(|chunk| context.update(chunk));
+    context.finish().as_ref().to_vec()
 }
 
 /// SHA-224, likewise.
 pub fn sha224(data: &[u8]) -> Vec<u8> {
-    Sha224::digest(data).to_vec()
+    hasher_over::<Sha224>(data).finalize().to_vec()
 }
 
 /// SHA-256.
 pub fn sha256(data: &[u8]) -> Vec<u8> {
-    Sha256::digest(data).to_vec()
+    hasher_over::<Sha256>(data).finalize().to_vec()
 }
 
 /// SHA-384.
 pub fn sha384(data: &[u8]) -> Vec<u8> {
-    Sha384::digest(data).to_vec()
+    hasher_over::<Sha384>(data).finalize().to_vec()
 }
 
 /// SHA-512.
 pub fn sha512(data: &[u8]) -> Vec<u8> {
-    Sha512::digest(data).to_vec()
+    hasher_over::<Sha512>(data).finalize().to_vec()
 }
 
 /// MD5 (RFC 1321).
 pub fn md5(data: &[u8]) -> [u8; 16] {
-    Md5::digest(data).into()
+    hasher_over::<Md5>(data).finalize().into()
+}
+
+fn hasher_over<D: Digest>(data: &[u8]) -> D {
+    interrupt::chunks(data).fold(D::new(), |hasher, chunk| hasher.chain_update(chunk))
 }
