@@ -134,6 +134,7 @@ SELECT count(*) FROM pg_auth_members WHERE grantor = 'postgres'::regrole AND rol
 --! differs: there are no foreign servers
 CREATE USER MAPPING FOR postgres SERVER x;
 -- Roles that are there from the beginning.
+--! differs: Cairn adds roles for historical reads and range placement
 SELECT rolname, rolcanlogin, rolinherit FROM pg_roles WHERE rolname LIKE 'pg\_%' ORDER BY 1;
 CREATE TABLE counted (n int);
 INSERT INTO counted VALUES (1);
