@@ -319,10 +319,7 @@ impl Binder<'_> {
         ty: Type,
         position: usize,
     ) -> Result<Scalar> {
-        // These check no privileges, so only the expansion of a sequence in FROM may call them.
-        if function.name.starts_with("cairn_sequence_")
-            && self.within.last().is_none_or(|view| view.sequence.is_none())
-        {
+        if function.is_internal() && self.within.last().is_none_or(|view| view.sequence.is_none()) {
             return Err(crate::plan::needs::no_right("function", function.name));
         }
         if let Body::Waits(_) = function.body {

@@ -57,7 +57,7 @@ impl Binder<'_> {
     fn components_named(&self, name: &ObjectName) -> Vec<Component> {
         let is_builtin = name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog");
         let builtins = if is_builtin { lookup_function(&name.name) } else { &[] };
-        let builtins = builtins.iter().map(|function| Component {
+        let builtins = builtins.iter().filter(|function| !function.is_internal()).map(|function| Component {
             function: FunctionRef::from(*function),
             takes: function.args.to_vec(),
             result: function.result,

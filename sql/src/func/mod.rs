@@ -253,6 +253,12 @@ impl Builtin {
         Builtin { volatility: Volatility::Volatile, ..self }
     }
 
+    /// Returns whether only the expansion of a sequence in FROM may call this function, because it
+    /// checks no privileges.
+    pub fn is_internal(&self) -> bool {
+        self.name.starts_with("cairn_sequence_")
+    }
+
     pub(crate) const fn sees_null(self) -> Builtin {
         Builtin { strict: false, ..self }
     }
