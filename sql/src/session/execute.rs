@@ -9,7 +9,7 @@ use super::{Session, Work};
 use crate::ast::{CreateTable, Execute, Statement};
 use crate::catalog::cache::CatalogView;
 use crate::expr::program::evaluate_constant;
-use crate::plan::plain::is_plain;
+use crate::plan::plain::{is_plain, is_plain_type};
 use crate::plan::{Planned, bind_arguments};
 use crate::types::{Datum, Type};
 use crate::{Result, SqlError, SqlState};
@@ -69,7 +69,9 @@ impl Session {
         types: &[Type],
     ) -> Result<Arc<[Datum]>> {
         // They are evaluated before the query has heard of other nodes' changes.
-        if !execute.args.iter().all(is_plain) && self.is_of_present(compiled) {
+        let uses_catalog =
+            !execute.args.iter().all(is_plain) || !types.iter().all(|ty| is_plain_type(ty.kind));
+        if uses_catalog && self.is_of_present(compiled) {
             Box::pin(self.node.catch_up(&self.cancel)).await?;
         }
         self.evaluate_arguments(execute, types).await

@@ -191,6 +191,8 @@ fn parameters_of_a_write_use_labels_and_names_from_another_node() {
             user.0.sync(false, &mut output).await.expect("commits");
         }
         assert_eq!(admin.sql("SELECT m::text, r::text FROM t ORDER BY 1").await, ["glad|NULL", "NULL|a"]);
+        admin.sql("ALTER TYPE mood ADD VALUE 'calm'").await;
+        user.sql("EXECUTE m ('calm')").await;
     });
 }
 
@@ -215,5 +217,17 @@ fn placement_needs_a_role_and_range_keys_need_select() {
             let ranges = ann.sql("SHOW RANGES FROM INDEX i").await;
             assert!(ranges[1].starts_with(start_key), "{change}: {ranges:?}");
         }
+    });
+}
+
+#[test]
+fn a_transaction_that_lost_its_table_lock_does_not_read_a_dropped_column() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut admin, mut user) = (Client::new(&near, 1), Client::new(&far, 2));
+        admin.sql(SETUP).await;
+        user.sql("BEGIN ISOLATION LEVEL READ COMMITTED; SELECT secret FROM t").await;
+        near.db().gateway_gone(far.db().gateway().expect("it is remote"));
+        admin.sql("ALTER TABLE t DROP secret").await;
+        user.run("SELECT secret FROM t").await.expect_err("the old plan must not run");
     });
 }
