@@ -73,7 +73,7 @@ pub use range::{MULTIRANGE, RANGE};
 pub use record::{FIELD, NAMED_ROW, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, ROWS_EQUAL};
 pub use registry::{
     OF_FUNCTIONS, OF_OPERATORS, all_functions, lookup_function, lookup_operator, oid_of, operator_between,
-    operator_oid, own_operators, proc_oid, support_functions,
+    operator_oid, own_oid, own_operators, proc_oid, support_functions,
 };
 pub use sample::SAMPLE;
 pub use search::{SEARCH_ORDER, UPDATE_TRIGGER, compare_search, updated};

@@ -48,8 +48,11 @@ static LISTS: &[&[&[Builtin]]] = &[
     information_schema::LISTS,
 ];
 
-/// What PostgreSQL does not have is numbered from here on, by its place in the lists: another build may number it otherwise.
+/// Functions that core PostgreSQL lacks have OIDs from here on; see [`own_oid`].
 const FIRST_OID: u32 = 8_000;
+
+/// OIDs of the functions that `oids.txt` does not list.
+const HASHED_OIDS: std::ops::Range<u32> = 9_700..11_000;
 
 static ORDERED: LazyLock<Vec<&'static Builtin>> =
     LazyLock::new(|| LISTS.iter().flat_map(|lists| lists.iter()).flat_map(|list| list.iter()).collect());
@@ -100,9 +103,30 @@ pub fn all_functions() -> impl Iterator<Item = (u32, &'static Builtin)> {
                 || FUNCTIONS.find(function.name, &function.args.iter().map(open).collect::<Vec<_>>());
             FUNCTIONS.find(function.name, function.args).or_else(as_open)
         };
-        ORDERED.iter().zip(FIRST_OID..).map(|(function, own)| theirs(function).unwrap_or(own)).collect()
+        ORDERED.iter().map(|f| theirs(f).unwrap_or_else(|| own_oid(f.name, f.args))).collect()
     });
     OIDS.iter().copied().zip(ORDERED.iter().copied())
+}
+
+/// Returns the OID of a built-in function that core PostgreSQL lacks, such as an extension's.
+///
+/// Rows store these OIDs as `regproc`, so they must be equal in all builds. They come from
+/// `oids.txt`, or else from a hash of the signature. If a new function's hash collides with
+/// another, give it a free number in that file.
+pub fn own_oid(name: &str, args: &[TypeKind]) -> u32 {
+    oid_of_signature(name, &oids(args))
+}
+
+fn oid_of_signature(name: &str, args: &[u32]) -> u32 {
+    static LISTED: LazyLock<BTreeMap<&str, u32>> = LazyLock::new(|| {
+        let lines = include_str!("oids.txt").lines().filter(|line| !line.starts_with('#'));
+        let entries = lines.filter_map(|line| line.split_once(' '));
+        entries.map(|(oid, signature)| (signature, oid.parse().expect("each line starts with an OID"))).collect()
+    });
+    let signature = args.iter().fold(name.to_owned(), |text, arg| format!("{text} {arg}"));
+    let hash = signature.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+    let hashed = HASHED_OIDS.start + hash % (HASHED_OIDS.end - HASHED_OIDS.start);
+    LISTED.get(signature.as_str()).copied().unwrap_or(hashed)
 }
 
 /// The OID of a function.
@@ -127,8 +151,7 @@ pub fn operator_oid(symbol: &str, operands: &[TypeKind]) -> Option<u32> {
 
 /// The functions of extensions' types that are not called by SQL.
 pub fn support_functions() -> impl Iterator<Item = (u32, &'static Support)> {
-    let first = FIRST_OID + ORDERED.len() as u32;
-    SUPPORT.iter().enumerate().map(move |(i, support)| (first + i as u32, support))
+SUPPORT.iter().map(|support| (oid_of_signature(&support.name, &support.args), support))
 }
 
 /// Functions or operators, as `regproc` and its like tell them: PostgreSQL's and then Cairn's own.
@@ -191,7 +214,9 @@ mod tests {
     #[test]
     fn signatures_are_unique() {
         let mut known = std::collections::BTreeSet::new();
-        for (_, function) in super::all_functions() {
+        let mut oids = std::collections::BTreeSet::new();
+        for (oid, function) in super::all_functions() {
+assert!(oid < super::FIRST_OID || oids.insert(oid), "list {} in oids.txt", function.name);
             assert!(known.insert((function.name, function.args)), "{}{:?}", function.name, function.args);
         }
     }

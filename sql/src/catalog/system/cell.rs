@@ -38,8 +38,6 @@ pub const C_COLLATION: u32 = 950;
 pub const DEFAULT_OIDS: u32 = 0xa000_0000;
 /// OIDs of the casts of extensions begin here.
 pub const CAST_OIDS: u32 = 14_000;
-/// OIDs of aggregates and functions in FROM that PostgreSQL does not have begin here.
-pub const AGGREGATE_OIDS: u32 = 11_000;
 /// Added to a view's OID for that of the rule that PostgreSQL makes of it.
 pub const RULE_OIDS: u32 = 0xc000_0000;
 /// Added to an index's OID for its constraint's.

@@ -11,7 +11,7 @@ use crate::catalog::routine::ArgMode;
 use crate::func::aggregate::all_aggregates;
 use crate::func::table::all_table_functions;
 use crate::func::window::all_window_functions;
-use crate::func::{Volatility, all_functions, support_functions};
+use crate::func::{Volatility, all_functions, own_oid, support_functions};
 
 view! {
     PG_CATALOG "pg_proc" 1255 { "oid" Oid, "proname" Name, "pronamespace" Oid, "proowner" Oid, "prolang" Oid, "procost" Float4, "prorows" Float4, "provariadic" Oid, "prosupport" Regproc, "prokind" InternalChar, "prosecdef" Bool, "proleakproof" Bool, "proisstrict" Bool, "proretset" Bool, "provolatile" InternalChar, "proparallel" InternalChar, "pronargs" Int2, "pronargdefaults" Int2, "prorettype" Oid, "proargtypes" OidVector, "proallargtypes" OidArray, "proargmodes" CharArray, "proargnames" TextArray, "proargdefaults" PgNodeTree, "protrftypes" OidArray, "prosrc" Text, "probin" Text, "prosqlbody" PgNodeTree, "proconfig" TextArray, "proacl" AclitemArray }
@@ -68,16 +68,13 @@ fn own() -> Vec<Row> {
     });
     let aggregates = all_aggregates().map(|a| (a.name, b'a', a.args, a.result));
     let windows = all_window_functions().map(|w| (w.name, b'w', w.args, w.result));
-    let aggregates = aggregates.chain(windows).zip(AGGREGATE_OIDS..);
-    let aggregates = aggregates.filter(|((name, _, args, _), _)| is_own(name, args)).map(
-        |((name, kind, args, result), id)| {
+let aggregates = aggregates.chain(windows).filter(|(name, _, args, _)| is_own(name, args)).map(
+|(name, kind, args, result)| { let id = own_oid(name, args);
             let (args, result) = (oids(args), result.oid());
             Function { name, kind, args, result, strict: false, volatility: b'i', variadic: 0 }.row(id)
         },
     );
-    let first_set = AGGREGATE_OIDS + (all_aggregates().count() + all_window_functions().count()) as u32;
-    let sets =
-        all_table_functions().zip(first_set..).filter(|(f, _)| is_own(f.name, f.args)).map(|(f, id)| {
+let sets = all_table_functions().filter(|f| is_own(f.name, f.args)).map(|f| {
             let result = if let [(_, only)] = f.columns { only.oid() } else { TypeKind::Record.oid() };
             let function = Function {
                 name: f.name,
@@ -88,7 +85,7 @@ fn own() -> Vec<Row> {
                 volatility: b's',
                 variadic: 0,
             };
-            let mut row = function.row(id);
+            let mut row = function.row(own_oid(f.name, f.args));
             VIEW.set(&mut row, &[("proretset", flag(true)), ("prorows", float4(1000.0))]);
             row
         });
