@@ -7,7 +7,7 @@ use super::document::objects_of;
 use super::locking::chooses;
 use super::rule::CHANGED;
 use super::scope::{APPLIED, Applied, Clause, Level, Relation, Scope, ScopeColumn, relation_of};
-use super::system_column::{column_of_xmin, place, table_oid, xmin};
+use super::system_column::{TABLE_OID, column_of_xmin, place, table_oid, xmin};
 use super::{Binder, Placed};
 use crate::ast::{Alias, Expr, Ident, JoinClause, JoinCondition, JoinType, ObjectName, TableRef};
 use crate::catalog::cache::RELATIONS_BY_OID;
@@ -18,9 +18,9 @@ use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::{CastContext, SAMPLE, quote_literal};
 use crate::plan::OutputColumn;
-use crate::plan::logical::{Op, Plan};
+use crate::plan::logical::{Op, Plan, ROW_MARKER};
 use crate::plan::physical::JoinKind;
-use crate::types::{Type, TypeKind};
+use crate::types::{Datum, Type, TypeKind};
 
 impl Binder<'_> {
     /// A FROM list: its items joined without condition.
@@ -50,7 +50,7 @@ impl Binder<'_> {
     /// Joins `left` with what `right` binds, which may refer to `left` if it is LATERAL.
     fn lateral(
         &mut self,
-        left: Plan,
+        mut left: Plan,
         left_scope: Scope,
         right: impl FnOnce(&mut Self) -> Result<(Plan, Scope)>,
         kind: JoinKind,
@@ -62,9 +62,11 @@ impl Binder<'_> {
         self.levels.push(level);
         let bound = right(self);
         let level = self.levels.pop().expect("it was pushed");
-        let (right, right_scope) = bound?;
-        let width = left.schema.len();
+        let (mut right, mut right_scope) = bound?;
         let mut scope = level.scope;
+        if matches!(kind, JoinKind::Right | JoinKind::Full) { left = with_row_marker(left, &mut scope); }
+        if matches!(kind, JoinKind::Left | JoinKind::Full) { right = with_row_marker(right, &mut right_scope); }
+        let width = left.schema.len();
         scope.join(right_scope.shifted(width))?;
         let on = on(self, &scope)?;
         let mut schema = left.schema.clone();
@@ -533,6 +535,27 @@ impl Binder<'_> {
         scope.columns = columns;
         Ok(merged)
     }
+}
+
+/// Adds a [`ROW_MARKER`] to the nullable side of an outer join, for the relations that lack one.
+/// Tables use `tableoid` instead. The optimizer removes the column if no whole-row value reads it.
+fn with_row_marker(plan: Plan, scope: &mut Scope) -> Plan {
+    let marks = |c: &ScopeColumn| c.hidden && (c.name == ROW_MARKER || c.name == TABLE_OID);
+    let unmarked: Vec<&mut Relation> = scope.relations.iter_mut().filter(|relation| !relation.columns.iter().any(marks)).collect();
+    if unmarked.is_empty() {
+        return plan;
+    }
+    let (name, ty, source) = (ROW_MARKER.to_owned(), Type::new(TypeKind::Bool), (0, 0));
+    let value = Scalar::Column { index: plan.schema.len(), ty };
+    let marker = ScopeColumn { name: name.clone(), value, source, hidden: true, is_system: false };
+    for relation in unmarked {
+        relation.columns.push(marker.clone());
+    }
+    let mut schema = plan.schema.clone();
+    let columns = schema.iter().enumerate().map(|(index, c)| Scalar::Column { index, ty: c.ty });
+    let exprs = columns.chain([Scalar::Const { value: Datum::Bool(true), ty }]).collect();
+    schema.push(OutputColumn { name, ty, source });
+    Plan { op: Op::Project { input: Box::new(plan), exprs }, schema }
 }
 
 /// A relation that is no table, of columns that others have.

@@ -239,16 +239,17 @@ impl Binder<'_> {
         };
         let plan = self.expanded(plan, calls[0].name.position)?;
         let mut relation = Relation { row, ..relation_of(&name, &plan.schema) };
+        if let Some(alias) = alias {
+            super::from::rename(&mut relation, alias, "table")?;
+        }
         if let [column] = relation.columns.as_slice()
+ && row.is_none() && types.is_empty()
             && column.name != name
             && self.settings.text.fields(column.value.ty().kind).is_none()
         {
             // The row of a function that returns a single value is that value.
             let whole = ScopeColumn { name: name.clone(), hidden: true, is_system: true, ..column.clone() };
             relation.columns.push(whole);
-        }
-        if let Some(alias) = alias {
-            super::from::rename(&mut relation, alias, "table")?;
         }
         relation.position = calls[0].name.position;
         self.note_relation(&relation, None);

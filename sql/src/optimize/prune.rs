@@ -7,7 +7,7 @@ use super::walk::{for_each_reference, has_effects};
 use crate::expr::Scalar;
 use crate::plan::OutputColumn;
 use crate::plan::family::tells_table;
-use crate::plan::logical::{CommonTable, Op, Plan, Subquery};
+use crate::plan::logical::{ROW_MARKER, CommonTable, Op, Plan, Subquery};
 use crate::plan::physical::{ApplyKind, JoinKind, Turn, WindowCall};
 
 /// Where old columns are in the new plan: `usize::MAX` for those that are gone.
@@ -55,6 +55,12 @@ pub fn prune(plan: Plan, needed: &Needed) -> (Plan, Map) {
             let (input, map) = prune(*input, &below);
             predicates.iter_mut().for_each(|p| remap(p, &map));
             (input.filter(predicates), map)
+        }
+        // Removing the whole projection leaves the plan as if the binder had added no marker.
+        Op::Project { input, exprs } if only_adds_marker(&input, &exprs, &schema) && !needed.contains(&input.schema.len()) => {
+            let (input, mut map) = prune(*input, needed);
+            map.push(usize::MAX);
+            (input, map)
         }
         Op::Project { input, exprs } => {
             let positions: Vec<usize> = (0..schema.len()).collect();
@@ -409,4 +415,12 @@ fn remap(scalar: &mut Scalar, map: &Map) {
         assert!(new != usize::MAX, "a column in use was pruned");
         new
     });
+}
+
+/// Returns true if a projection passes its input through and appends a [`ROW_MARKER`].
+fn only_adds_marker(input: &Plan, exprs: &[Scalar], schema: &[OutputColumn]) -> bool {
+    let Some((Scalar::Const { .. }, columns)) = exprs.split_last() else { return false };
+    schema[columns.len()].name == ROW_MARKER
+        && columns.len() == input.schema.len()
+        && columns.iter().enumerate().all(|(at, c)| matches!(c, Scalar::Column { index, .. } if *index == at))
 }

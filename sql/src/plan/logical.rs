@@ -241,3 +241,7 @@ impl Plan {
         Plan { op: Op::Filter { input: Box::new(self), predicates }, schema }
     }
 }
+
+/// Name of a constant column added to the nullable side of an outer join. It is NULL exactly where
+/// the join found no row, which tells a missing row from a row of NULLs.
+pub const ROW_MARKER: &str = "?present?";
