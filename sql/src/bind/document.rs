@@ -13,7 +13,7 @@ use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::{FIELD, FIELD_OF, FIELD_OR, NAMED_ROW, OBJECTS, ROW, TableFunction};
 use crate::plan::OutputColumn;
-use crate::plan::logical::{ROW_MARKER, Op, Plan};
+use crate::plan::logical::{Op, Plan, ROW_MARKER};
 use crate::types::{Datum, Field, Type, TypeKind};
 
 /// What makes the rows of a function whose columns the query says, and whether its first argument has their type.
@@ -93,13 +93,14 @@ impl Binder<'_> {
         let table = table.map(|column| value_of(&column.name)).transpose()?;
         let marker = columns.iter().find(|column| column.hidden && column.name == ROW_MARKER);
         let is_outer = depth + 1 < self.levels.len();
-        let marker = marker.map(|c| if is_outer { self.captured(depth, c.value.clone()) } else { c.value.clone() });
+        let marker =
+            marker.map(|c| if is_outer { self.captured(depth, c.value.clone()) } else { c.value.clone() });
         let ty = row.map_or_else(|| Type::row_of(&fields), Type::new);
         self.note(|notes| notes.rows.insert(position, (of, ty)));
         let row = self.call(&NAMED_ROW, args, ty, position)?;
         Ok(Some(match table.or(marker) {
- None => row,
- Some(marker) => {
+            None => row,
+            Some(marker) => {
                 let is_there = Scalar::Not(Box::new(Scalar::IsNull(Box::new(marker))));
                 Scalar::Case { whens: vec![(is_there, row)], otherwise: None, ty }
             }

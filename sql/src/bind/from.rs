@@ -64,8 +64,12 @@ impl Binder<'_> {
         let level = self.levels.pop().expect("it was pushed");
         let (mut right, mut right_scope) = bound?;
         let mut scope = level.scope;
-        if matches!(kind, JoinKind::Right | JoinKind::Full) { left = with_row_marker(left, &mut scope); }
-        if matches!(kind, JoinKind::Left | JoinKind::Full) { right = with_row_marker(right, &mut right_scope); }
+        if matches!(kind, JoinKind::Right | JoinKind::Full) {
+            left = with_row_marker(left, &mut scope);
+        }
+        if matches!(kind, JoinKind::Left | JoinKind::Full) {
+            right = with_row_marker(right, &mut right_scope);
+        }
         let width = left.schema.len();
         scope.join(right_scope.shifted(width))?;
         let on = on(self, &scope)?;
@@ -541,7 +545,8 @@ impl Binder<'_> {
 /// Tables use `tableoid` instead. The optimizer removes the column if no whole-row value reads it.
 fn with_row_marker(plan: Plan, scope: &mut Scope) -> Plan {
     let marks = |c: &ScopeColumn| c.hidden && (c.name == ROW_MARKER || c.name == TABLE_OID);
-    let unmarked: Vec<&mut Relation> = scope.relations.iter_mut().filter(|relation| !relation.columns.iter().any(marks)).collect();
+    let unmarked: Vec<&mut Relation> =
+        scope.relations.iter_mut().filter(|relation| !relation.columns.iter().any(marks)).collect();
     if unmarked.is_empty() {
         return plan;
     }

@@ -109,6 +109,8 @@ pub struct Binder<'a> {
     levels: Vec<Level>,
     /// Index of the first entry of `levels` that belongs to the FROM clause being bound.
     from_start: usize,
+    /// A subquery is being bound only to find the outer levels that it uses.
+    is_trial: bool,
     /// Tables of WITH in reach, innermost last.
     ctes: Vec<with::Visible>,
     /// Tables of WITH so far, which are numbered.
@@ -183,6 +185,7 @@ impl<'a> Binder<'a> {
             slots: 0,
             levels: Vec::new(),
             from_start: 0,
+            is_trial: false,
             ctes: Vec::new(),
             cte_count: 0,
             no_recursion: None,

@@ -361,22 +361,67 @@ impl Binder<'_> {
         exprs: impl Iterator<Item = &'e Expr>,
         bind: impl FnOnce(&mut Self) -> Result<Scalar>,
     ) -> Result<Scalar> {
-        let (mut home, mut stack) = (None, exprs.collect::<Vec<_>>());
-        while let Some(expr) = stack.pop() {
-            if let ExprKind::Column(parts) = &expr.kind {
-                let visible = (0..self.levels.len()).rev().filter(|depth| self.levels[*depth].visible);
-                let own = visible
-                    .into_iter()
-                    .find(|depth| !matches!(self.column_at(*depth, parts, expr.position), Ok(None)));
-                home = home.max(own);
-            }
-            stack.extend(expr.children());
-        }
+        let home = self.innermost_level_used(exprs.collect())?;
         let Some(home) = home.filter(|home| home + 1 < self.levels.len()) else { return bind(self) };
+        // The outer query evaluates the arguments, where the CTEs of inner queries do not exist.
+        let nested_references = |binder: &Self| -> usize {
+            binder.ctes.iter().filter(|cte| cte.depth > home).map(|cte| cte.references).sum()
+        };
+        let before = nested_references(self);
         let inner = self.levels.split_off(home + 1);
         let value = bind(self);
         self.levels.extend(inner);
+        if nested_references(self) != before {
+            let message = "outer-level aggregate cannot use a nested CTE";
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+        }
         Ok(self.captured(home, value?))
+    }
+
+    /// Returns the depth of the innermost level whose columns or whole rows the expressions use,
+    /// directly or in subqueries.
+    fn innermost_level_used(&mut self, mut exprs: Vec<&Expr>) -> Result<Option<usize>> {
+        let (mut used, mut subqueries) = (None, Vec::new());
+        let visible = || (0..self.levels.len()).rev().filter(|depth| self.levels[*depth].visible);
+        let of_row =
+            |parts: &[Ident]| visible().find(|depth| !matches!(self.relation_at(*depth, parts), Ok(None)));
+        while let Some(expr) = exprs.pop() {
+            match &expr.kind {
+                ExprKind::Column(parts) => {
+                    let has =
+                        |depth: &usize| !matches!(self.column_at(*depth, parts, expr.position), Ok(None));
+                    used = used.max(visible().find(has).or_else(|| of_row(parts)));
+                }
+                ExprKind::Wildcard(parts) => used = used.max(of_row(parts)),
+                ExprKind::Subquery(query)
+                | ExprKind::Exists(query)
+                | ExprKind::ArraySubquery(query)
+                | ExprKind::InSubquery { query, .. }
+                | ExprKind::QuantifiedSubquery { query, .. } => subqueries.push(query),
+                _ => {}
+            }
+            exprs.extend(expr.children());
+        }
+        if subqueries.is_empty() || visible().count() < 2 || used == Some(self.levels.len() - 1) {
+            return Ok(used);
+        }
+        // Only binding shows what a subquery uses, so bind it on trial against copies of the levels.
+        // Trials do not nest, as that would take exponential time.
+        if std::mem::replace(&mut self.is_trial, true) {
+            return Ok(None);
+        }
+        let counters = (self.operators, self.calls);
+        let copy =
+            |level: &Level| Level { visible: level.visible, ..Level::new(level.scope.clone(), level.clause) };
+        let own = Level::new(Scope::default(), Clause::AggregateArgument);
+        let copies = self.levels.iter().map(copy).chain([own]).collect();
+        let levels = std::mem::replace(&mut self.levels, copies);
+        let bound = subqueries.into_iter().try_for_each(|query| self.subquery(query).map(drop));
+        let copies = std::mem::replace(&mut self.levels, levels);
+        (self.operators, self.calls) = counters;
+        self.is_trial = false;
+        bound?;
+        Ok(used.max(copies.iter().rposition(|level| !level.captures.is_empty())))
     }
 
     fn qualified(&self, depth: usize, index: usize, name: &str) -> String {

@@ -243,7 +243,8 @@ impl Binder<'_> {
             super::from::rename(&mut relation, alias, "table")?;
         }
         if let [column] = relation.columns.as_slice()
- && row.is_none() && types.is_empty()
+            && row.is_none()
+            && types.is_empty()
             && column.name != name
             && self.settings.text.fields(column.value.ty().kind).is_none()
         {

@@ -32,13 +32,15 @@ pub(super) struct Visible {
     refused: Option<SqlError>,
     /// It is being defined, and may refer to itself once.
     is_recursive: bool,
-    references: usize,
+    pub references: usize,
+    /// Depth of the level of the query whose WITH clause defines it.
+    pub depth: usize,
 }
 
 impl Visible {
     fn new(name: &str, number: usize, schema: Vec<OutputColumn>) -> Visible {
         let (hidden, refused, is_recursive, references) = (0, None, false, 0);
-        Visible { name: name.into(), number, schema, hidden, refused, is_recursive, references }
+        Visible { name: name.into(), number, schema, hidden, refused, is_recursive, references, depth: 0 }
     }
 
     fn refused(name: &str, error: SqlError) -> Visible {
@@ -131,7 +133,7 @@ impl Binder<'_> {
                 table: CommonTable { number, name: visible.name.clone(), plan, turn },
                 materialized: table.materialized,
             });
-            self.ctes.push(visible);
+            self.ctes.push(Visible { depth: self.levels.len(), ..visible });
         }
         Ok(defined)
     }

@@ -121,7 +121,9 @@ fn oid_of_signature(name: &str, args: &[u32]) -> u32 {
     static LISTED: LazyLock<BTreeMap<&str, u32>> = LazyLock::new(|| {
         let lines = include_str!("oids.txt").lines().filter(|line| !line.starts_with('#'));
         let entries = lines.filter_map(|line| line.split_once(' '));
-        entries.map(|(oid, signature)| (signature, oid.parse().expect("each line starts with an OID"))).collect()
+        entries
+            .map(|(oid, signature)| (signature, oid.parse().expect("each line starts with an OID")))
+            .collect()
     });
     let signature = args.iter().fold(name.to_owned(), |text, arg| format!("{text} {arg}"));
     let hash = signature.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
@@ -151,7 +153,7 @@ pub fn operator_oid(symbol: &str, operands: &[TypeKind]) -> Option<u32> {
 
 /// The functions of extensions' types that are not called by SQL.
 pub fn support_functions() -> impl Iterator<Item = (u32, &'static Support)> {
-SUPPORT.iter().map(|support| (oid_of_signature(&support.name, &support.args), support))
+    SUPPORT.iter().map(|support| (oid_of_signature(&support.name, &support.args), support))
 }
 
 /// Functions or operators, as `regproc` and its like tell them: PostgreSQL's and then Cairn's own.
@@ -216,7 +218,7 @@ mod tests {
         let mut known = std::collections::BTreeSet::new();
         let mut oids = std::collections::BTreeSet::new();
         for (oid, function) in super::all_functions() {
-assert!(oid < super::FIRST_OID || oids.insert(oid), "list {} in oids.txt", function.name);
+            assert!(oid < super::FIRST_OID || oids.insert(oid), "list {} in oids.txt", function.name);
             assert!(known.insert((function.name, function.args)), "{}{:?}", function.name, function.args);
         }
     }

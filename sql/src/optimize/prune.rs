@@ -7,7 +7,7 @@ use super::walk::{for_each_reference, has_effects};
 use crate::expr::Scalar;
 use crate::plan::OutputColumn;
 use crate::plan::family::tells_table;
-use crate::plan::logical::{ROW_MARKER, CommonTable, Op, Plan, Subquery};
+use crate::plan::logical::{CommonTable, Op, Plan, ROW_MARKER, Subquery};
 use crate::plan::physical::{ApplyKind, JoinKind, Turn, WindowCall};
 
 /// Where old columns are in the new plan: `usize::MAX` for those that are gone.
@@ -57,7 +57,9 @@ pub fn prune(plan: Plan, needed: &Needed) -> (Plan, Map) {
             (input.filter(predicates), map)
         }
         // Removing the whole projection leaves the plan as if the binder had added no marker.
-        Op::Project { input, exprs } if only_adds_marker(&input, &exprs, &schema) && !needed.contains(&input.schema.len()) => {
+        Op::Project { input, exprs }
+            if only_adds_marker(&input, &exprs, &schema) && !needed.contains(&input.schema.len()) =>
+        {
             let (input, mut map) = prune(*input, needed);
             map.push(usize::MAX);
             (input, map)

@@ -82,9 +82,7 @@ fn defined(id: u32, aggregate: &AggregateDesc) -> Row {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let theirs = listed::aggregates().map(|fact| with_fact(&VIEW, VIEW.row(&[]), fact));
-    let own = all_aggregates()
-        
-        .filter(|function| listed::is_own(function.name, function.args));
+    let own = all_aggregates().filter(|function| listed::is_own(function.name, function.args));
     let built_in = theirs.chain(own.map(|f| plain(crate::func::own_oid(f.name, f.args), b'n', 0)));
     let routines = source.routines();
     let users =

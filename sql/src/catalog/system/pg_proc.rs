@@ -68,27 +68,28 @@ fn own() -> Vec<Row> {
     });
     let aggregates = all_aggregates().map(|a| (a.name, b'a', a.args, a.result));
     let windows = all_window_functions().map(|w| (w.name, b'w', w.args, w.result));
-let aggregates = aggregates.chain(windows).filter(|(name, _, args, _)| is_own(name, args)).map(
-|(name, kind, args, result)| { let id = own_oid(name, args);
+    let aggregates = aggregates.chain(windows).filter(|(name, _, args, _)| is_own(name, args)).map(
+        |(name, kind, args, result)| {
+            let id = own_oid(name, args);
             let (args, result) = (oids(args), result.oid());
             Function { name, kind, args, result, strict: false, volatility: b'i', variadic: 0 }.row(id)
         },
     );
-let sets = all_table_functions().filter(|f| is_own(f.name, f.args)).map(|f| {
-            let result = if let [(_, only)] = f.columns { only.oid() } else { TypeKind::Record.oid() };
-            let function = Function {
-                name: f.name,
-                kind: b'f',
-                args: oids(f.args),
-                result,
-                strict: true,
-                volatility: b's',
-                variadic: 0,
-            };
-            let mut row = function.row(own_oid(f.name, f.args));
-            VIEW.set(&mut row, &[("proretset", flag(true)), ("prorows", float4(1000.0))]);
-            row
-        });
+    let sets = all_table_functions().filter(|f| is_own(f.name, f.args)).map(|f| {
+        let result = if let [(_, only)] = f.columns { only.oid() } else { TypeKind::Record.oid() };
+        let function = Function {
+            name: f.name,
+            kind: b'f',
+            args: oids(f.args),
+            result,
+            strict: true,
+            volatility: b's',
+            variadic: 0,
+        };
+        let mut row = function.row(own_oid(f.name, f.args));
+        VIEW.set(&mut row, &[("proretset", flag(true)), ("prorows", float4(1000.0))]);
+        row
+    });
     functions.chain(support).chain(aggregates).chain(sets).collect()
 }
 
