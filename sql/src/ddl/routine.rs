@@ -225,13 +225,12 @@ impl Ddl<'_> {
             }
             *value = given as f32;
         }
-        let check = |name: &str| Settings::check_right(name, || self.acting.current.is_superuser);
         for (name, value) in &options.settings {
             if name.is_empty() {
-                routine.settings.retain(|(name, _)| check(name).is_err());
+                routine.settings.clear();
                 continue;
             }
-            check(name)?;
+            Settings::check_right(name, || self.acting.current.is_superuser)?;
             routine.settings.retain(|(other, _)| other != name);
             let value = match value {
                 None => continue,
