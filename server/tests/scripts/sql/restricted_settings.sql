@@ -1,0 +1,67 @@
+-- Only superusers change a restricted parameter, by whatever path.
+CREATE ROLE limited;
+GRANT ALL ON SCHEMA public TO limited;
+CREATE DATABASE of_limited OWNER limited;
+ALTER ROLE limited SET temp_file_limit = '1MB';
+ALTER ROLE limited SET work_mem = '2MB';
+ALTER DATABASE of_limited SET temp_file_limit = '3MB';
+CREATE FUNCTION as_owner() RETURNS text LANGUAGE sql SECURITY DEFINER SET temp_file_limit = '4MB' AS $$ SELECT current_setting('temp_file_limit') $$;
+CREATE FUNCTION as_caller() RETURNS int LANGUAGE sql SET temp_file_limit = '5MB' SET work_mem = '2MB' AS 'SELECT 1';
+ALTER FUNCTION as_caller OWNER TO limited;
+SET ROLE limited;
+SET temp_file_limit = -1;
+RESET temp_file_limit;
+SELECT set_config('temp_file_limit', '-1', true);
+DO $$ BEGIN SET LOCAL temp_file_limit = -1; EXCEPTION WHEN insufficient_privilege THEN RAISE NOTICE '%', SQLERRM; END $$;
+SET deadlock_timeout = '1h';
+SET plpgsql.variable_conflict = error;
+ALTER ROLE limited SET temp_file_limit = -1;
+ALTER ROLE limited RESET temp_file_limit;
+ALTER ROLE limited IN DATABASE of_limited SET temp_file_limit = -1;
+ALTER DATABASE of_limited SET temp_file_limit = -1;
+CREATE FUNCTION unlimited() RETURNS int LANGUAGE sql SET temp_file_limit = -1 AS 'SELECT 1';
+ALTER FUNCTION as_caller RESET temp_file_limit;
+SELECT as_owner();
+SELECT as_caller();
+ALTER SYSTEM SET work_mem = '1MB';
+ALTER SYSTEM RESET ALL;
+-- For roles and databases, RESET ALL keeps what the role could not reset by name.
+ALTER ROLE limited RESET ALL;
+ALTER DATABASE of_limited RESET ALL;
+ALTER FUNCTION as_caller RESET ALL;
+SELECT setconfig FROM pg_db_role_setting WHERE setrole = 'limited'::regrole OR setdatabase IN (SELECT oid FROM pg_database WHERE datname = 'of_limited') ORDER BY setrole;
+SELECT proconfig FROM pg_proc WHERE proname = 'as_caller';
+SELECT has_parameter_privilege('temp_file_limit', 'SET'), has_parameter_privilege('work_mem', 'set, alter system');
+SELECT has_parameter_privilege('postgres', 'work_mem', 'SET WITH GRANT OPTION'), has_parameter_privilege(10::oid, 'a.b', 'ALTER SYSTEM'), has_parameter_privilege('public', 'work_mem', 'SET');
+SELECT has_parameter_privilege('work_mem', 'SELECT');
+SELECT has_parameter_privilege('nobody', 'work_mem', 'SET');
+RESET ROLE;
+SELECT name FROM pg_settings WHERE context = 'superuser' AND name NOT LIKE '%.%' AND name <> 'extension_destdir' ORDER BY 1;
+SELECT name, context, boot_val FROM pg_settings WHERE name IN ('autovacuum', 'autovacuum_analyze_threshold', 'default_transaction_isolation') ORDER BY 1;
+SET autovacuum = on;
+ALTER ROLE limited SET autovacuum = on;
+RESET block_size;
+ALTER SYSTEM SET block_size = 1;
+ALTER SYSTEM SET transaction_isolation = serializable;
+ALTER SYSTEM SET role = limited;
+ALTER SYSTEM SET nonsense = 1;
+ALTER SYSTEM SET autovacuum_naptime = 0;
+BEGIN;
+ALTER SYSTEM RESET work_mem;
+ROLLBACK;
+--! cairn: the prefix is Cairn's
+SET cairn.retry_conflict = off;
+--! cairn: a value that would have no effect is refused
+SET lo_compat_privileges = on;
+DROP DATABASE of_limited;
+DROP OWNED BY limited;
+DROP ROLE limited;
+-- plan_cache_mode and default_statistics_target take effect.
+CREATE TABLE numbers AS SELECT generate_series(1, 100) AS n;
+PREPARE below(int) AS SELECT count(*) FROM numbers WHERE n < $1;
+SET plan_cache_mode = force_generic_plan;
+EXECUTE below(5);
+SELECT generic_plans, custom_plans FROM pg_prepared_statements WHERE name = 'below';
+SET default_statistics_target = 4;
+ANALYZE numbers;
+SELECT histogram_bounds::text FROM pg_stats WHERE tablename = 'numbers';
