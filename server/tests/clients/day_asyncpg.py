@@ -58,6 +58,12 @@ async def work():
         except asyncio.TimeoutError:
             pass
 
+        # Utility statements take parameters.
+        await db.execute("CREATE TABLE sums AS SELECT $1::int + 1 AS n", 1)
+        await db.execute("CREATE PROCEDURE add_to(m int, OUT total int) LANGUAGE sql AS 'UPDATE sums SET n = n + m RETURNING n'")
+        assert await db.fetchval("CALL add_to($1, $2)", 3, None) == 5
+        await db.execute("DROP PROCEDURE add_to; DROP TABLE sums")
+
     # Ten at a time add to one row.
     async def add(n):
         async with pool.acquire() as db:
