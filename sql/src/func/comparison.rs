@@ -1,5 +1,6 @@
 //! Comparison operators of every ordered type.
 
+use super::args::{int4, oid};
 use super::{Body, Builtin, Comparison, Kernel};
 use crate::types::builtin::*;
 use crate::types::{Datum, TypeKind, compare};
@@ -110,6 +111,8 @@ static OTHERS: &[Builtin] = &[
         Body::Plain(|a| Ok(Datum::Bool(compare(&a[0], &a[1], Xid).is_ne()))),
     )
     .operator("<>"),
+    Builtin::new("xideqint4", &[Xid, Int4], Bool, Body::Plain(|a| Ok(Datum::Bool(oid(&a[0]) == int4(&a[1]).cast_unsigned())))).operator("="),
+    Builtin::new("xidneqint4", &[Xid, Int4], Bool, Body::Plain(|a| Ok(Datum::Bool(oid(&a[0]) != int4(&a[1]).cast_unsigned())))).operator("<>"),
     Builtin::new(
         "distinct",
         &[AnyElement, AnyElement],
