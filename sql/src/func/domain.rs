@@ -6,6 +6,7 @@ use crate::bind::check_domain;
 use crate::expr::EvalContext;
 use crate::types::builtin::{Any, AnyElement, Oid};
 use crate::types::domain::split;
+use crate::types::text::split_name;
 use crate::types::{Datum, TextContext};
 use crate::{Result, SqlError, SqlState};
 
@@ -49,6 +50,6 @@ fn violation(context: &TextContext, domain: u32, constraint: &Datum) -> SqlError
         error.fields_mut().constraint = Some(constraint.to_owned());
         error
     };
-    error.fields_mut().datatype = Some(name);
+    error.fields_mut().datatype = split_name(&name).and_then(|mut parts| parts.pop());
     error
 }

@@ -240,7 +240,8 @@ impl Session {
             }
             Utility::CreateTableAsExecute(table, execute) => {
                 let (compiled, work) = Box::pin(self.plan_table_as_execute(table, execute, work)).await?;
-                Box::pin(self.schema_change_as_bound(&compiled, &work, sink)).await?
+                let tag = Box::pin(self.schema_change_as_bound(&compiled, &work, sink)).await?;
+                if table.no_data { "SELECT 0".into() } else { tag }
             }
             Utility::Deallocate(name) => match name {
                 Some(name) if !self.statements.remove(&name.name) => {
