@@ -7,11 +7,12 @@ use cairn_txn::TxnError;
 
 use super::large_object::Shown;
 use super::{Context, Meters, Operator, Plan};
-use crate::batch::{Batch, Column};
+use crate::batch::{Batch, Column, Values};
 use crate::catalog::system::{CatalogSource, Row, Rows, SystemView};
 use crate::expr::{Program, Scalar};
 use crate::inspect::{StoreRows, Wanted};
 use crate::interrupt;
+use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
 /// A scan of a system view.
@@ -24,6 +25,8 @@ pub struct SystemScanPlan {
     filter: Option<Program>,
     /// Columns that the filter wants to have a value, which the view may know how to find.
     wanted: Vec<(&'static str, Program)>,
+    /// An output column that the filter compares with one OID, and that OID.
+    oid_key: Option<(usize, Program)>,
 }
 
 impl SystemScanPlan {
@@ -50,13 +53,26 @@ impl SystemScanPlan {
             (function.symbol == "=" && is_given).then(|| (view.columns[columns[column]].0, value))
         });
         let wanted = wanted.map(|(column, value)| Ok((column, Program::compile(value)?)));
+        let oid_key = conjuncts.iter().find_map(oid_key);
         Ok(SystemScanPlan {
+            oid_key: match oid_key {
+                Some((column, value)) => Some((column, Program::compile(value)?)),
+                None => None,
+            },
             view,
             columns: columns.to_vec(),
             filter: filter.map(Program::compile).transpose()?,
             wanted: wanted.collect::<Result<_>>()?,
         })
     }
+}
+
+/// Matches `column = value` over OIDs, where the value is fixed during a scan.
+fn oid_key(condition: &Scalar) -> Option<(usize, &Scalar)> {
+    let Scalar::Call { function, args, .. } = condition else { return None };
+    let ([Scalar::Column { index, .. }, value] | [value, Scalar::Column { index, .. }]) = args.as_slice() else { return None };
+    let is_fixed = matches!(value, Scalar::Const { .. } | Scalar::Param { .. } | Scalar::Outer { .. });
+    (function.name == "oideq" && is_fixed).then_some((*index, value))
 }
 
 struct SystemScan {
@@ -107,6 +123,15 @@ impl Operator for SystemScan {
                     }
                     (State::Reading(rows), _) => self.of_store(cx, move || Ok(rows)).await?,
                 };
+                // Catalogs have no indexes. This pass spares the filter nearly all rows.
+                if let Some((column, value)) = &self.plan.oid_key
+                    && let Datum::Oid(wanted) = value.eval_row(cx.eval, &[])?
+                    && let Values::U32(oids) = batch.columns[*column].values()
+                {
+                    let rows = (0..oids.len() as u32).filter(|row| oids[*row as usize] == wanted).collect();
+                    batch.selection = Some(rows);
+                    batch = batch.compact();
+                }
                 if let Some(filter) = &self.plan.filter
                     && batch.rows > 0
                 {

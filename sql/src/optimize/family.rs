@@ -9,6 +9,7 @@ use super::access::{Ordered, OrderedColumn, TableColumns, Wish, conjuncts, satis
 use super::conditions::{Finder, usable};
 use super::physical::Builder;
 use super::union::is_search;
+use crate::catalog::system::Rows;
 use crate::exec::chosen;
 use crate::expr::{EvalContext, Scalar};
 use crate::func::Comparison;
@@ -145,6 +146,7 @@ impl Builder<'_> {
 
 impl Builder<'_> {
     /// A join that reads for each left row what the right side, a family, has for it: those of its tables that can have something.
+    /// Also plans lookups in a system catalog; see [`is_catalog_lookup`].
     pub(super) fn lookup_family(
         &self,
         kind: JoinKind,
@@ -159,7 +161,10 @@ impl Builder<'_> {
             logical::Op::Filter { input, predicates } => (&**input, predicates.as_slice()),
             _ => (right, &[][..]),
         };
-        let logical::Op::Family { .. } = scan.op else { return None };
+        let is_catalog = is_catalog_lookup(left, scan, on);
+        if !is_catalog && !matches!(scan.op, logical::Op::Family { .. }) {
+            return None;
+        }
         let (width, first) = (left.schema.len(), self.slots.get());
         let outer = |(n, column): (usize, &OutputColumn)| Scalar::Outer { slot: first + n, ty: column.ty };
         let inner = |(index, column): (usize, &OutputColumn)| Scalar::Column { index, ty: column.ty };
@@ -176,7 +181,7 @@ impl Builder<'_> {
         let predicates = own.iter().cloned().chain(joining).collect();
         self.slots.set(first + width);
         let node = self.build(scan.clone().filter(predicates), &Wish::default()).node;
-        if !is_search(&node) {
+        if !is_catalog && !is_search(&node) {
             return None;
         }
         // Only what is read has to be set.
@@ -188,11 +193,22 @@ impl Builder<'_> {
         let value = |index: usize| (first + index, Scalar::Column { index, ty: left.schema[index].ty });
         let slots = (0..width).filter(is_read).map(value).collect();
         let rows = (left.rows * node.rows).max(if kind == JoinKind::Left { left.rows } else { 1.0 });
-        let cost = left.cost + left.rows.max(1.0) * (node.cost + OPENED);
+        let each = if is_catalog { node.cost } else { node.cost + OPENED };
+        let cost = left.cost + left.rows.max(1.0) * each;
         let schema = left.schema.iter().chain(&right.schema).cloned().collect();
         let (left, right) = (Box::new(left.clone()), Box::new(node));
         Some(Node { op: Op::LateralJoin { kind, left, right, slots, on: None }, schema, rows, cost })
     }
+}
+
+/// Returns whether a join in a correlated subquery follows an OID from one system catalog into
+/// another. Drivers such as asyncpg run such a subquery for every composite type, and a scan that
+/// knows the OID is much cheaper than a join with the whole catalog.
+fn is_catalog_lookup(left: &Node, right: &Plan, on: &[Scalar]) -> bool {
+    let Op::SystemScan { filter: Some(filter), .. } = &left.op else { return false };
+    matches!(&right.op, logical::Op::SystemScan { view, .. } if view.is_table() && matches!(view.rows, Rows::Catalog(_)))
+        && matches!(on, [Scalar::Call { function, .. }] if function.name == "oideq")
+        && filter.any(&mut |scalar| matches!(scalar, Scalar::Outer { .. }))
 }
 
 /// The part of a family's tables that will be read, for all that is known.
