@@ -70,7 +70,10 @@ impl SystemScanPlan {
 /// Matches `column = value` over OIDs, where the value is fixed during a scan.
 fn oid_key(condition: &Scalar) -> Option<(usize, &Scalar)> {
     let Scalar::Call { function, args, .. } = condition else { return None };
-    let ([Scalar::Column { index, .. }, value] | [value, Scalar::Column { index, .. }]) = args.as_slice() else { return None };
+    let ([Scalar::Column { index, .. }, value] | [value, Scalar::Column { index, .. }]) = args.as_slice()
+    else {
+        return None;
+    };
     let is_fixed = matches!(value, Scalar::Const { .. } | Scalar::Param { .. } | Scalar::Outer { .. });
     (function.name == "oideq" && is_fixed).then_some((*index, value))
 }

@@ -111,8 +111,20 @@ static OTHERS: &[Builtin] = &[
         Body::Plain(|a| Ok(Datum::Bool(compare(&a[0], &a[1], Xid).is_ne()))),
     )
     .operator("<>"),
-    Builtin::new("xideqint4", &[Xid, Int4], Bool, Body::Plain(|a| Ok(Datum::Bool(oid(&a[0]) == int4(&a[1]).cast_unsigned())))).operator("="),
-    Builtin::new("xidneqint4", &[Xid, Int4], Bool, Body::Plain(|a| Ok(Datum::Bool(oid(&a[0]) != int4(&a[1]).cast_unsigned())))).operator("<>"),
+    Builtin::new(
+        "xideqint4",
+        &[Xid, Int4],
+        Bool,
+        Body::Plain(|a| Ok(Datum::Bool(oid(&a[0]) == int4(&a[1]).cast_unsigned()))),
+    )
+    .operator("="),
+    Builtin::new(
+        "xidneqint4",
+        &[Xid, Int4],
+        Bool,
+        Body::Plain(|a| Ok(Datum::Bool(oid(&a[0]) != int4(&a[1]).cast_unsigned()))),
+    )
+    .operator("<>"),
     Builtin::new(
         "distinct",
         &[AnyElement, AnyElement],

@@ -163,7 +163,9 @@ fn write_oid(oid: u32, kind: TypeKind, context: &TextContext, out: &mut Vec<u8>)
         TypeKind::Regtype => context.domain_name(oid).or_else(|| {
             context.type_of(oid).map(|k| match k {
                 // Without a modifier the SQL name is meant.
-                TypeKind::Bpchar | TypeKind::BpcharArray | TypeKind::Bit | TypeKind::BitArray => super::bare_name(k),
+                TypeKind::Bpchar | TypeKind::BpcharArray | TypeKind::Bit | TypeKind::BitArray => {
+                    super::bare_name(k)
+                }
                 _ => context.type_name(k),
             })
         }),

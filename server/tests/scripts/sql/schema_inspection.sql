@@ -54,3 +54,9 @@ WHERE attrelid = 'standard'::regclass AND attnum > 0 ORDER BY attnum;
 CREATE VIEW stored AS SELECT n::information_schema.character_data, information_schema._pg_char_max_length(1043::oid, n + 4) AS length FROM standard;
 TABLE stored;
 SELECT pg_get_viewdef('stored') ~ 'information_schema.character_data.*information_schema._pg_char_max_length';
+
+-- Joins by OID inside correlated subqueries.
+SELECT typname,
+  (SELECT array_agg(attname ORDER BY attnum) FROM pg_attribute JOIN pg_class c ON attrelid = c.oid WHERE attnum > 0 AND reltype = y.oid),
+  (SELECT count(*) || '/' || count(adnum) FROM pg_class c LEFT JOIN pg_attrdef ON adrelid = c.oid WHERE reltype = y.oid)
+FROM pg_type y WHERE typname IN ('t', 'pg_enum', 'int4') ORDER BY 1;
