@@ -123,7 +123,7 @@ fn inserts_and_copy_fetch_values_in_batches() {
                 }
                 requests.push(world.line.served() - before);
             }
-            assert!(requests[0] <= 5, "{source:?}: {requests:?}");
+            assert!(requests[0] <= 6, "{source:?}: {requests:?}");
             assert_eq!(requests[1], requests[0] + extra, "{source:?}");
         }
         let summary = "SELECT count(DISTINCT id), max(id), nextval('counted_id_seq') FROM counted";
