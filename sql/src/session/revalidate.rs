@@ -74,7 +74,13 @@ impl Session {
             && plan.sequences.iter().copied().all(is_unchanged)
             // Policies and views may call pg_has_role; new rows may hold new enum labels.
             && (!sees_new_rows || old.roles.are(&new.roles) && old.types().all(|ty| is_unchanged(ty.id)));
-        if is_valid { Ok(()) } else { Err(TxnError::Stale.into()) }
+        if is_valid {
+            return Ok(());
+        }
+        // A table may have changed because the transaction lost its lock. A new plan would hide that.
+        let txn = self.txn.as_deref_mut().expect("statements run in transactions");
+        txn.txn.verify_locks().await?;
+        Err(TxnError::Stale.into())
     }
 
     /// Fetches current privileges for a statement that this node could answer from local data alone.
