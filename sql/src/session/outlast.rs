@@ -81,8 +81,8 @@ impl Session {
         self.outlast(Outlasted::Holders(holders), deadline).await
     }
 
-    /// SERIALIZABLE READ ONLY DEFERRABLE begins: what it reads would make transactions fail that have read before others committed,
-    /// and write afterwards. So those of this node are waited for that are open now. Nor may it fail itself, as it could where its
+    /// SERIALIZABLE READ ONLY DEFERRABLE begins: what it reads would make transactions fail that have read and written before others
+    /// committed, and commit afterwards. So those of this node are waited for that are open now. Nor may it fail itself, as it could where its
     /// snapshot moves.
     pub(super) async fn outlast_writers(&mut self) -> Result<()> {
         self.txn.as_deref_mut().expect("statements run in transactions").txn.fix_snapshot().await?;

@@ -774,7 +774,7 @@ fn a_deferrable_reader_waits_for_the_writer_that_it_would_make_fail() {
             "CREATE TABLE t (a bigint PRIMARY KEY, b bigint); INSERT INTO t VALUES (1, 0), (2, 0)",
         )
         .await;
-        sql(&mut slow, "BEGIN; SELECT sum(b)::bigint FROM t").await;
+        sql(&mut slow, "BEGIN; SELECT sum(b)::bigint FROM t; UPDATE t SET b = -11 WHERE a = 1").await;
         sql(&mut other, "UPDATE t SET b = 20 WHERE a = 2").await;
         let reads = sql(&mut reader, "BEGIN READ ONLY DEFERRABLE; SELECT b FROM t ORDER BY a");
         let writes = async {
@@ -784,7 +784,7 @@ fn a_deferrable_reader_waits_for_the_writer_that_it_would_make_fail() {
             assert_eq!(sql(&mut other, waiting).await, [[3]]);
             // Who begins later is not waited for.
             sql(&mut other, "BEGIN; SELECT b FROM t WHERE a = 2").await;
-            sql(&mut slow, "UPDATE t SET b = -11 WHERE a = 1; COMMIT AND CHAIN; SELECT b FROM t").await;
+            sql(&mut slow, "COMMIT AND CHAIN; SELECT b FROM t").await;
         };
         assert_eq!(futures_util::join!(reads, writes).0, [[-11], [20]]);
     });
