@@ -511,7 +511,8 @@ impl Binder<'_> {
             let any = [TypeKind::Any, TypeKind::AnyNonArray];
             let keep = takes(builtin, args.len(), &any) && operand.ty().kind != TypeKind::Unknown;
             // A function that accepts a NULL row can learn the fields only from its type.
-            let keep = keep || !builtin.strict && to.kind == TypeKind::Record && operand.ty().kind.repr() == Repr::Record;
+            let keep = keep
+                || !builtin.strict && to.kind == TypeKind::Record && operand.ty().kind.repr() == Repr::Record;
             let operand = if keep { operand } else { self.coerce(operand, to, CastContext::Implicit, at)? };
             if !keep && takes(builtin, args.len(), &[TypeKind::Any]) {
                 self.note_without_type(at);

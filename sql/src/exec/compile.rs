@@ -479,6 +479,8 @@ impl Compiler<'_> {
                 };
                 let is_known = ties.is_empty() && !is_volatile(&limit) && !is_volatile(&offset);
                 self.wanted = is_known.then(|| (limit.clone(), offset.clone()));
+                // Rows beyond the limit must cause no effects.
+                self.above.is_unknown = true;
                 let ties = Program::compile_all(ties)?.into();
                 Arc::new(LimitPlan { input: self.node(input)?, limit, offset, ties })
             }

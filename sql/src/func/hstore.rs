@@ -156,7 +156,7 @@ fn of_record(context: &EvalContext, types: &[Type], a: &[Datum]) -> Result<Datum
     let Datum::Record(record) = &a[0] else {
         // A NULL row has the keys of its type, with NULL values.
         let anonymous = types[0].record_fields();
-let Some(fields) = context.text.fields(types[0].kind).or(anonymous.as_deref()) else {
+        let Some(fields) = context.text.fields(types[0].kind).or(anonymous.as_deref()) else {
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "record type has not been registered"));
         };
         return shown(fields.iter().map(|field| (field.name.clone(), None)).collect());
