@@ -14,6 +14,7 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering::Relaxed};
 
+use crate::types::Datum;
 use crate::{Result, SqlError, SqlState, interrupt};
 
 /// Bytes that a thread allocates or frees before it updates the shared total.
@@ -117,6 +118,17 @@ pub(crate) fn check(additional: usize) -> Result<()> {
     Err(SqlError::new(SqlState::OUT_OF_MEMORY, "out of memory")
         .detail(format!("The node needs at least {needed} MiB, but its SQL memory budget is {budget} MiB."))
         .hint("Process less data at a time, lower work_mem, or raise --max-sql-memory."))
+}
+
+/// Fails with 53200 unless there is room for a copy of `bytes`. Small copies always pass.
+#[inline]
+pub(crate) fn check_copy(bytes: usize) -> Result<()> {
+    if bytes > ALLOWANCE { check(bytes) } else { Ok(()) }
+}
+
+/// Like [`check_copy`], for a row whose columns may all share one large value.
+pub(crate) fn check_row_copy(row: &[Datum]) -> Result<()> {
+    check_copy(row.iter().map(Datum::heap_size).sum())
 }
 
 impl Counters {

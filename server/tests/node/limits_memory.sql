@@ -11,6 +11,7 @@ SELECT length(to_tsvector('simple', repeat('a ', 8000000)))
 SELECT max(repeat('x', 1000000) || g) FROM generate_series(1, 1000) g
 SELECT max((SELECT repeat('x', 1000000) || g)) FROM generate_series(1, 1000) g
 DO $$ BEGIN EXECUTE 'SELECT ' || repeat('x, ', 1000) || '1 FROM repeat(''x'', 1000000) x'; END $$
+DO $$ BEGIN EXECUTE 'SELECT 1 FROM repeat(''x'', 5000000) x, unnest(' || repeat('ARRAY[x], ', 200) || 'ARRAY[x])'; END $$
 -- Aggregates, sorts and hash tables under a raised work_mem.
 SELECT length(string_agg(repeat('x', 1000), '')) FROM generate_series(1, 1000000)
 SELECT cardinality(array_agg(repeat('x', 1000) || g)) FROM generate_series(1, 1000000) g
@@ -19,3 +20,4 @@ SELECT count(DISTINCT repeat('x', 1000) || g) FROM generate_series(1, 1000000) g
 -- PL/pgSQL variables.
 DO $$ DECLARE s text := 'x'; BEGIN FOR i IN 1..29 LOOP s := s || s; END LOOP; END $$
 DO $$ DECLARE a text[]; BEGIN FOR i IN 1..1000 LOOP a[i] := repeat('x', 1000000) || i; END LOOP; END $$
+DO $$ BEGIN EXECUTE format('DO $x$ DECLARE s text := repeat(''x'', 5000000); BEGIN RAISE %L %s; END $x$', repeat('% ', 200), repeat(', s', 200)); END $$

@@ -144,6 +144,7 @@ impl Operator for FunctionScan {
                 && interrupt::catch(|| next_row(sources, &mut row))?
             {
                 bytes += row.iter().map(Datum::heap_size).sum::<usize>();
+                crate::memory::check_copy(bytes)?;
                 self.count += 1;
                 if self.plan.ordinality {
                     row.push(Datum::Int8(self.count));

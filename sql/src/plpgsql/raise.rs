@@ -102,6 +102,7 @@ impl Raise {
 
     /// What it raises, where those have these texts.
     pub fn raised(&self, texts: Vec<Option<Arc<str>>>) -> Result<SqlError> {
+        crate::memory::check_copy(texts.iter().flatten().map(|text| text.len()).sum())?;
         let mut texts = texts.into_iter();
         let mut state = self.condition.as_ref().map(|(state, _)| *state);
         let mut message = self.condition.as_ref().map(|(_, name)| name.clone());

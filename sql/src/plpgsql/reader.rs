@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::interrupt;
 use crate::parse::lex::{self, Kind, Token, scan};
 use crate::{Result, SqlError, SqlState};
 
@@ -34,6 +35,7 @@ impl<'s> Reader<'s> {
     }
 
     pub fn advance(&mut self) -> Result<Token> {
+        interrupt::checkpoint();
         let token = self.token;
         self.previous_end = token.end;
         self.token = scan(self.source, token.end)?;

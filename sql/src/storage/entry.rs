@@ -231,7 +231,9 @@ impl IndexLayout {
                 }
             };
             null |= matches!(datum, Datum::Null);
+            let start = out.len();
             key::put_datum(out, datum, c.kind, c.descending, c.nulls_first);
+            crate::memory::check_copy(out.len() - start)?;
         }
         Ok(null)
     }

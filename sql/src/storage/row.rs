@@ -247,6 +247,7 @@ impl RowLayout {
                 }
                 Place::Variable(n) => {
                     if !null {
+                        crate::memory::check_copy(datum.heap_size())?;
                         put_variable(datum, out)?;
                     }
                     let at = offsets + 4 * n;
@@ -262,7 +263,9 @@ impl RowLayout {
     /// Encodes a row's primary key behind what `out` holds (without the index's prefix).
     pub fn encode_key(&self, row: &[Datum], out: &mut Vec<u8>) -> Result<()> {
         for k in &self.key {
+            let start = out.len();
             key::put_datum(out, &row[k.position()], k.kind, k.descending, k.nulls_first);
+            crate::memory::check_copy(out.len() - start)?;
         }
         Ok(())
     }

@@ -313,6 +313,7 @@ impl Session {
                     value => vec![value],
                 };
                 let mut buffer = Buffer::new(kinds.clone());
+                crate::memory::check_row_copy(&row)?;
                 buffer.hold(one_row(&kinds, row));
                 return Ok(buffer);
             }

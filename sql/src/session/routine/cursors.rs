@@ -76,7 +76,7 @@ impl Session {
         let kinds = rows.columns.iter().map(|column| column.ty.kind).collect();
         let mut output = Box::new(Output::new(kinds, self.memory()));
         for row in rows.ready {
-            if output.push(&row) {
+            if output.push(&row)? {
                 self.put_away(&mut output)?;
             }
         }

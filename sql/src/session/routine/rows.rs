@@ -60,10 +60,11 @@ impl Output {
     }
 
     /// Adds a row; true: it is time to [`Session::put_away`].
-    pub fn push(&mut self, row: &[Datum]) -> bool {
+    pub fn push(&mut self, row: &[Datum]) -> Result<bool> {
+        crate::memory::check_row_copy(row)?;
         self.columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
         self.rows += 1;
-        self.rows == BATCH_ROWS
+        Ok(self.rows == BATCH_ROWS)
     }
 }
 

@@ -540,7 +540,7 @@ impl Session {
         let memory = || self.memory();
         let output =
             frame.output.get_or_insert_with(|| Box::new(Output::new(frame.routine.kinds(), memory())));
-        if output.push(row) {
+        if output.push(row)? {
             let mut output = frame.output.take().expect("just used");
             self.put_away(&mut output)?;
             frame.output = Some(output);

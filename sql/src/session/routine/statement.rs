@@ -227,7 +227,7 @@ impl Session {
             let kinds = rows.columns.iter().map(|column| column.ty.kind).collect();
             let mut left = Box::new(Output::new(kinds, self.memory()));
             while let Some(row) = self.next_row(&mut rows).await? {
-                if left.push(&row) {
+                if left.push(&row)? {
                     self.put_away(&mut left)?;
                 }
             }
