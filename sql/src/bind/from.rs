@@ -564,7 +564,10 @@ fn with_row_marker(plan: Plan, scope: &mut Scope) -> Plan {
 }
 
 /// A relation that is no table, of columns that others have.
-fn unnamed(alias: &Ident, columns: Vec<ScopeColumn>) -> Relation {
+fn unnamed(alias: &Ident, mut columns: Vec<ScopeColumn>) -> Relation {
+    // In PostgreSQL 15, an outer join makes a join alias a row of NULLs, never NULL itself.
+    let (name, value) = (ROW_MARKER.to_owned(), Scalar::constant(Datum::Bool(true), TypeKind::Bool));
+    columns.push(ScopeColumn { name, value, source: (0, 0), hidden: true, is_system: false });
     let Ident { name, position } = alias.clone();
     Relation { alias: name, schema: None, columns, table: None, row: None, position }
 }
