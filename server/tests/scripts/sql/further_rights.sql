@@ -33,7 +33,6 @@ CREATE TABLE mine (m mood[]);
 CREATE TABLE mine (c code);
 CREATE TABLE mine (LIKE earlier);
 CREATE TABLE mine AS SELECT 'calm'::mood AS m;
---! differs: the column is of the type below the domain
 CREATE TABLE plain AS SELECT 1::code AS c;
 CREATE VIEW mine AS SELECT m FROM earlier;
 CREATE DOMAIN mine AS code;

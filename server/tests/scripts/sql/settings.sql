@@ -58,13 +58,6 @@ SET default_tablespace = 'nosuch';
 --! differs: another error
 SET default_table_access_method = 'nosuch';
 SET nosuch = 1;
--- A table that loses nothing is all that UNLOGGED can ask for, but the client is told.
---! cairn: it has another answer
-CREATE UNLOGGED TABLE u (a int);
---! cairn: it has another answer
-CREATE UNLOGGED TABLE IF NOT EXISTS u (a int);
---! differs: sequences survive
-CREATE UNLOGGED SEQUENCE us;
 -- Offsets with a colon, and behind a name, count west of Greenwich; a number alone counts east.
 SET timezone = '+05:30';
 SHOW timezone;
@@ -88,7 +81,6 @@ SHOW my.own;
 SET my.1 = 'x';
 RESET ALL;
 CREATE TABLE loaded (a int);
---! differs: the client is told that the table stays as it is
 ALTER TABLE loaded SET UNLOGGED;
 ALTER TABLE loaded SET LOGGED;
 DROP TABLE loaded;

@@ -80,3 +80,10 @@ EXECUTE change ('one', 6);
 CREATE OR REPLACE VIEW v AS SELECT a, b || '' AS bb, c + 1 AS d FROM t WHERE a < 10;
 EXECUTE change ('two', 6);
 SELECT b FROM t WHERE a = 6;
+-- A check option applies only to the rows written through its view.
+CREATE TABLE signed (n int);
+CREATE VIEW above_zero AS SELECT * FROM signed WHERE n > 0 WITH CHECK OPTION;
+WITH direct AS (INSERT INTO signed VALUES (-1)) INSERT INTO above_zero VALUES (1);
+WITH direct AS (INSERT INTO signed VALUES (2)) INSERT INTO above_zero VALUES (-2);
+WITH direct AS (UPDATE signed SET n = -3 WHERE n < 0) UPDATE above_zero SET n = 3;
+SELECT * FROM signed ORDER BY n;

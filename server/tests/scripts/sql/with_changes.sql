@@ -42,7 +42,6 @@ SELECT * FROM child ORDER BY id;
 WITH p AS (DELETE FROM parent WHERE id = 1 RETURNING id) SELECT * FROM p;
 WITH p AS (INSERT INTO child VALUES (50, 9)) SELECT 1;
 WITH p AS (INSERT INTO child VALUES (-1, 2)) SELECT 1;
---! differs: the new row goes with the one that it refers to
 WITH p AS (DELETE FROM parent WHERE id = 2) INSERT INTO child VALUES (40, 2);
 SELECT * FROM child WHERE parent <> 2 ORDER BY id;
 SELECT * FROM parent WHERE id <> 2 ORDER BY id;

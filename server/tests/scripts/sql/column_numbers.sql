@@ -1,0 +1,20 @@
+-- Dropped columns keep their numbers. The hidden row id of a table without a primary key has none.
+CREATE TABLE t (a int, b int, c int);
+ALTER TABLE t DROP b, ADD d serial UNIQUE, ADD e int REFERENCES t (d) ON DELETE SET NULL (e), ADD f int[], ADD g int;
+ALTER TABLE t DROP g;
+COMMENT ON COLUMN t.d IS 'fourth';
+SELECT column_name, ordinal_position, dtd_identifier, col_description('t'::regclass, ordinal_position) FROM information_schema.columns WHERE table_name = 't' ORDER BY 2;
+SELECT collection_type_identifier FROM information_schema.element_types WHERE object_name = 't';
+SELECT attnum, attname, attisdropped, has_column_privilege(attrelid, attnum, 'SELECT') FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum > 0 ORDER BY 1;
+SELECT relnatts FROM pg_class WHERE relname = 't';
+SELECT conname, conkey, confkey, confdelsetcols FROM pg_constraint WHERE conrelid = 't'::regclass ORDER BY 1;
+SELECT indkey FROM pg_index WHERE indrelid = 't'::regclass;
+SELECT adnum FROM pg_attrdef WHERE adrelid = 't'::regclass;
+SELECT refobjsubid FROM pg_depend WHERE objid = 't_d_seq'::regclass AND deptype = 'a';
+CREATE FUNCTION ignored() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL; END $$;
+CREATE TRIGGER of_e AFTER UPDATE OF e ON t EXECUTE FUNCTION ignored();
+SELECT tgattr FROM pg_trigger WHERE tgname = 'of_e';
+ALTER TABLE t ADD PRIMARY KEY (a);
+ALTER TABLE t DROP CONSTRAINT t_pkey;
+ALTER TABLE t ADD h int;
+SELECT column_name, ordinal_position FROM information_schema.columns WHERE table_name = 't' ORDER BY 2;
