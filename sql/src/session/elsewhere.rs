@@ -23,7 +23,7 @@ use crate::types::network::Inet;
 use crate::{Result, SqlError, SqlState};
 
 /// Longer queries are told of in part, as PostgreSQL does.
-const QUERY_BYTES: usize = 1024;
+pub(super) const QUERY_BYTES: usize = 1024;
 
 /// How often it is looked whether a session has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -265,7 +265,7 @@ impl CatalogSource for Source {
                 application: s.application,
                 connection: s.connection,
                 state: s.state,
-                query: s.query.to_string(),
+                query: s.query[..s.query.floor_char_boundary(super::elsewhere::QUERY_BYTES)].to_owned(),
                 backend_start: s.started as i64 - EPOCH_UNIX_MICROS,
                 xact_start: time(s.xact_start),
                 query_start: time(s.query_start),
