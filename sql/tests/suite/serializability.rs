@@ -5,7 +5,7 @@
 //!
 //! Each half finds what the other cannot. Entries of an index are blind writes, so that a transaction
 //! on the first table always commits above its snapshot: it needs refresh. Those on the second may
-//! commit at their snapshot, so that only the timestamp cache keeps them above what others have read.
+//! commit at their last write, so that only the timestamp cache keeps them above what others have read.
 //!
 //! Of the validation of commits (R12) SQL on one node needs one part: what was read under a lock and
 //! is not written (SELECT … FOR UPDATE) is confirmed, and thereby recorded as read, before the lock
@@ -148,10 +148,18 @@ impl Client {
         let began = self.log.ticks.fetch_add(1, Ordering::SeqCst);
         let mut events = Vec::new();
         self.sql("BEGIN").await?;
+        let log = format!("INSERT INTO log VALUES ({number}, '{tag}')");
+        // As the last write it would raise every commit above the reads that it races with (R52).
+        let logs_first = self.shape == Shape::Plain;
+        if logs_first {
+            self.sql(&log).await?;
+        }
         for _ in 0..1 + self.rng.below(self.shape.statements()) {
             self.statement(&mut events).await?;
         }
-        self.sql(&format!("INSERT INTO log VALUES ({number}, '{tag}')")).await?;
+        if !logs_first {
+            self.sql(&log).await?;
+        }
         self.sql("COMMIT").await?;
         let ended = Some(self.log.ticks.fetch_add(1, Ordering::SeqCst));
         let committed = Committed { name: tag.clone(), began, ended, commit_ts: 0, events };
