@@ -138,7 +138,20 @@ impl View {
                 _ => Operation::Take(missing.max(described.cache.unsigned_abs())),
             };
             let sent_nanos = db.store().env().clock.monotonic_nanos();
-            let (block, logged_at) = self.node.sequences.allocate(db, &options, &sequence, operation).await?;
+            let (mut block, logged_at) =
+                self.node.sequences.allocate(db, &options, &sequence, operation).await?;
+            if sequence.cycle && !is_local && block.count > missing {
+                // As in PostgreSQL, only values that are needed now make the sequence wrap around.
+                let mut position = block.position;
+                let kept = sequence.advance(&mut position, missing)
+                    + Sequence { cycle: false, ..sequence.clone() }
+                        .advance(&mut position, block.count - missing);
+                if kept < block.count {
+                    let wrapped = Block { position, count: block.count - kept, ..block };
+                    db.sequence(&sequence, Operation::Return(wrapped), &self.cancel).await?;
+                    block.count = kept;
+                }
+            }
             let is_exhausted = block.count < if is_local { count } else { missing };
             if is_local && !is_exhausted {
                 continue;

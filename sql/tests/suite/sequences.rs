@@ -143,6 +143,8 @@ fn setval_invalidates_cached_values() {
         assert_eq!(next(&mut client).await, 101);
         client.sql("DISCARD SEQUENCES").await;
         assert_eq!(next(&mut client).await, 111);
+        other.sql("ALTER SEQUENCE s MAXVALUE 123 CYCLE").await;
+        assert_eq!([next(&mut client).await, next(&mut other).await], [121, 1], "caching stops at the limit");
     });
 }
 
