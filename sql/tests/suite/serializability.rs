@@ -154,8 +154,12 @@ impl Client {
         if logs_first {
             self.sql(&log).await?;
         }
-        for _ in 0..1 + self.rng.below(self.shape.statements()) {
-            self.statement(&mut events).await?;
+        if self.shape == Shape::Plain && self.rng.below(3) == 0 {
+            self.read_then_write(&mut events).await?;
+        } else {
+            for _ in 0..1 + self.rng.below(self.shape.statements()) {
+                self.statement(&mut events).await?;
+            }
         }
         if !logs_first {
             self.sql(&log).await?;
@@ -164,6 +168,21 @@ impl Client {
         let ended = Some(self.log.ticks.fetch_add(1, Ordering::SeqCst));
         let committed = Committed { name: tag.clone(), began, ended, commit_ts: 0, events };
         self.log.committed.lock().unwrap().push((tag, committed));
+        Ok(())
+    }
+
+    /// Reads one of two rows, pauses, and writes the other: one half of a write skew. The pause lets
+    /// a rival's write begin first and wait for the read's lock, so that only the record of the read
+    /// keeps the rival from committing below this transaction.
+    async fn read_then_write(&mut self, events: &mut Vec<Event>) -> Result<()> {
+        let (id, lock) = (self.rng.below(2), ["", " FOR UPDATE"][self.rng.below(2) as usize]);
+        let rows = self.sql(&format!("SELECT v FROM t WHERE id = {id}{lock}")).await?.rows;
+        events.push(read(id as Row, Predicate::Exists, rows.first().map(|row| row[0] as Version)));
+        self.runtime.sleep(Duration::from_micros(self.rng.below(1_000))).await;
+        let (id, version) = (1 - id, 1 + self.log.versions.fetch_add(1, Ordering::SeqCst));
+        let insert = format!("INSERT INTO t VALUES ({id}, 0, 0, {version})");
+        self.sql(&format!("{insert} ON CONFLICT (id) DO UPDATE SET a = 0, v = {version}")).await?;
+        events.push(Event::Write { row: id as Row, contents: Some(Contents { version, attribute: 0 }) });
         Ok(())
     }
 
