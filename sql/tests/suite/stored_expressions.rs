@@ -140,7 +140,8 @@ fn every_function_is_read_back() {
     let mut wrong = Vec::new();
     let mut count = 0;
     for function in func::all_functions().map(|(_, function)| function) {
-        let Some(scalar) = call(function) else { continue };
+        // Users cannot call internal functions, so no stored expression contains one.
+        let Some(scalar) = call(function).filter(|_| !function.is_internal()) else { continue };
         count += 1;
         let text = deparse(&scalar, &|_| unreachable!("there are no columns"));
         match planned(&format!("SELECT {text}")) {
