@@ -67,6 +67,11 @@ impl Context<'_> {
         self.session.as_mut().expect("it was lent to it").get_mut().exchange(self.txn);
     }
 
+    /// Returns the role that routines run as, or `None` if the statement cannot call any.
+    pub(super) fn current_role(&mut self) -> Option<Oid> {
+        Some(self.session.as_mut()?.get_mut().current_role())
+    }
+
     /// Routines run as the owner of a table until [`Context::act_again`]; `None`: there are none, or they do so anyway.
     pub(super) fn act_as(&mut self, owner: Oid) -> Option<Caller> {
         let session = self.session.as_mut()?.get_mut();

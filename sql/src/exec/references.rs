@@ -811,7 +811,7 @@ impl Links {
                 }
             }
             if let Some(writer) = triggered {
-                writer.queue_after_statement(events, &[gone.event()]);
+                writer.queue_after_statement(events, &[gone.event()], Some(gone.referrer.child.owner));
             }
             cx.txn.step();
         }

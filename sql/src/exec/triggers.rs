@@ -51,11 +51,16 @@ pub struct Wakes {
     event: Event,
     /// Which of them it is for.
     fires: Vec<usize>,
+    /// The role that changed the row, which the triggers run as. Unused if `fires` is empty.
+    role: Oid,
 }
 
 impl PartialEq for Wakes {
     fn eq(&self, other: &Wakes) -> bool {
-        Arc::ptr_eq(&self.triggers, &other.triggers) && self.event == other.event && self.fires == other.fires
+        Arc::ptr_eq(&self.triggers, &other.triggers)
+            && self.event == other.event
+            && self.fires == other.fires
+            && self.role == other.role
     }
 }
 
@@ -78,8 +83,9 @@ impl Note for Changed {
 pub struct StatementTriggers {
     /// Tables and events whose BEFORE triggers have fired.
     started: Vec<(Oid, Event)>,
-    /// AFTER triggers in firing order, each with the number of row events that precede it.
-    queued: Vec<(Arc<Triggers>, Event, u64)>,
+    /// AFTER triggers in firing order, each with the number of row events that precede it and the
+    /// role that it runs as, if that is not the statement's role.
+    queued: Vec<(Arc<Triggers>, Event, u64, Option<Oid>)>,
 }
 
 /// The tables of REFERENCING with their rows.
@@ -92,6 +98,8 @@ pub struct Waiting {
     pub table: Oid,
     /// Trigger.
     pub trigger: Oid,
+    /// The role that changed the row, which the trigger runs as.
+    pub role: Oid,
     /// What happened.
     pub event: Event,
     /// The row before.
@@ -276,13 +284,20 @@ async fn run_after(
             return Ok(());
         }
         next += notes.len() as u64;
-        for Changed { wakes: Wakes { triggers, event, fires }, old, new } in notes {
+        for Changed { wakes: Wakes { triggers, event, fires, role }, old, new } in notes {
             for number in fires {
                 let trigger = &triggers.all[number].0;
                 let (old, new) = (old.clone(), new.clone());
                 if trigger.deferrable && cx.eval.session.defers(trigger.id, trigger.deferred)? {
                     let (table, trigger) = (triggers.table.id, trigger.id);
-                    cx.txn.note(Arc::new(Deferred::Trigger(Waiting { table, trigger, event, old, new })));
+                    cx.txn.note(Arc::new(Deferred::Trigger(Waiting {
+                        table,
+                        trigger,
+                        role,
+                        event,
+                        old,
+                        new,
+                    })));
                     continue;
                 }
                 let tables = match made.get(&trigger.id) {
@@ -292,7 +307,11 @@ async fn run_after(
                         made.entry(trigger.id).or_insert(tables).clone()
                     }
                 };
-                cx.fire(Firing { table: &triggers.table, trigger, event, old, new, tables }).await?;
+                let caller = cx.act_as(role);
+                let fired =
+                    cx.fire(Firing { table: &triggers.table, trigger, event, old, new, tables }).await;
+                cx.act_again(caller);
+                fired?;
             }
         }
     }
@@ -302,10 +321,13 @@ async fn run_after(
 pub async fn after_statement(cx: &mut Context<'_>, events: &mut Events) -> Result<()> {
     let changed = std::mem::take(&mut events.changed);
     let (mut tables, mut next) = (BTreeMap::new(), 0);
-    for (triggers, event, rows) in std::mem::take(&mut events.statements).queued {
+    for (triggers, event, rows, role) in std::mem::take(&mut events.statements).queued {
         run_after(cx, &changed, next..rows, &mut tables).await?;
         next = rows;
-        triggers.around(cx, TriggerTiming::After, event, &changed).await?;
+        let caller = role.and_then(|role| cx.act_as(role));
+        let fired = triggers.around(cx, TriggerTiming::After, event, &changed).await;
+        cx.act_again(caller);
+        fired?;
     }
     run_after(cx, &changed, next..changed.len(), &mut tables).await
 }
@@ -353,11 +375,12 @@ impl TableWriter {
     }
 
     /// Queues the AFTER STATEMENT triggers for `kinds`, replacing earlier entries for this table.
-    pub fn queue_after_statement(&self, events: &mut Events, kinds: &[Event]) {
+    /// They run as `role`, or as the statement's role if it is `None`.
+    pub fn queue_after_statement(&self, events: &mut Events, kinds: &[Event], role: Option<Oid>) {
         let Some(triggers) = &self.triggers else { return };
         let (queued, rows) = (&mut events.statements.queued, events.changed.len());
-        queued.retain(|(other, event, _)| other.table.id != self.table.id || !kinds.contains(event));
-        queued.extend(kinds.iter().rev().map(|event| (triggers.clone(), *event, rows)));
+        queued.retain(|(other, event, ..)| other.table.id != self.table.id || !kinds.contains(event));
+        queued.extend(kinds.iter().rev().map(|event| (triggers.clone(), *event, rows, role)));
     }
 
     /// Runs what comes before a row is inserted, and may change it; false: it is not.
@@ -426,7 +449,7 @@ impl TableWriter {
         }
         let record = |row: &[Datum]| triggers.record(&member.seen_row(row));
         let (old, new) = (old.map(record), new.map(record));
-        let wakes = Wakes { triggers: triggers.clone(), event, fires: Vec::new() };
+        let wakes = Wakes { triggers: triggers.clone(), event, fires: Vec::new(), role: self.table.owner };
         events.changed.push(Changed { wakes, old, new });
     }
 
@@ -449,8 +472,9 @@ impl TableWriter {
         if !fires.is_empty()
             || triggers.all.iter().any(|(trigger, _)| trigger.has_tables() && is_for(trigger, event))
         {
+            let role = cx.current_role().unwrap_or(self.table.owner);
             events.changed.push(Changed {
-                wakes: Wakes { triggers: triggers.clone(), event, fires },
+                wakes: Wakes { triggers: triggers.clone(), event, fires, role },
                 old: old.map(|row| triggers.record(row)),
                 new: new.map(|row| triggers.record(row)),
             });

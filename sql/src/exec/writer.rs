@@ -137,7 +137,7 @@ impl WriteState {
 
     /// A part of the statement has changed all its rows, which triggers take for `events`.
     pub fn part_is_through(&mut self, writer: &TableWriter, events: &'static [Event]) {
-        writer.queue_after_statement(&mut self.events, events);
+        writer.queue_after_statement(&mut self.events, events, None);
         if self.is_shared {
             self.events.end_operation();
         }

@@ -147,7 +147,12 @@ impl Session {
             if let Some((table, trigger)) = find_trigger(catalog, waiting) {
                 let (old, new) = (waiting.old.clone(), waiting.new.clone());
                 let firing = Firing { table, trigger, event: waiting.event, old, new, tables: Vec::new() };
-                self.fire(firing).await?;
+                let caller = (self.current_role() != waiting.role).then(|| self.act_as(waiting.role));
+                let fired = self.fire(firing).await;
+                if let Some(caller) = caller {
+                    self.act_again(caller);
+                }
+                fired?;
             }
         }
         Ok(())

@@ -231,3 +231,26 @@ fn a_transaction_that_lost_its_table_lock_does_not_read_a_dropped_column() {
         user.run("SELECT secret FROM t").await.expect_err("the old plan must not run");
     });
 }
+
+#[test]
+fn after_triggers_run_as_the_role_that_queued_them() {
+    with_nodes(1, |_, [near, _far]| async move {
+        let mut admin = Client::new(&near, 1);
+        for sql in [
+            SETUP,
+            "CREATE TABLE child (k int REFERENCES t ON DELETE CASCADE); INSERT INTO child VALUES (1)",
+            "ALTER TABLE child OWNER TO ann; CREATE TABLE log (entry text); GRANT ALL ON log TO ann",
+            "CREATE FUNCTION log_role() RETURNS trigger LANGUAGE plpgsql AS \
+             $$BEGIN INSERT INTO log VALUES (concat(TG_NAME, ' ', current_user)); RETURN NULL; END$$",
+            "CREATE TRIGGER a AFTER DELETE ON child FOR EACH ROW EXECUTE FUNCTION log_role()",
+            "CREATE TRIGGER b AFTER DELETE ON child EXECUTE FUNCTION log_role()",
+            "CREATE CONSTRAINT TRIGGER c AFTER DELETE ON child DEFERRABLE INITIALLY DEFERRED \
+             FOR EACH ROW EXECUTE FUNCTION log_role()",
+            "CREATE TRIGGER d AFTER DELETE ON t EXECUTE FUNCTION log_role()",
+            "DELETE FROM t",
+        ] {
+            admin.sql(sql).await;
+        }
+        assert_eq!(admin.sql("TABLE log ORDER BY 1").await, ["a ann", "b ann", "c ann", "d postgres"]);
+    });
+}
