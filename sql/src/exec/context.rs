@@ -10,11 +10,18 @@ use super::spill::{Buffer, TempSpace};
 use crate::batch::{Batch, Column};
 use crate::catalog::Oid;
 use crate::expr::course::{Course, Wanted};
-use crate::expr::{Called, EvalContext, Program};
+use crate::expr::{Called, EvalContext, Program, SessionView};
 use crate::interrupt;
 use crate::session::{Caller, Firing, Session, SqlNode};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
+
+/// The state that [`Context::act_as`] replaced. The default restores nothing.
+#[derive(Default)]
+pub(super) struct SavedRole {
+    caller: Option<Box<Caller>>,
+    view: Option<Arc<dyn SessionView>>,
+}
 
 /// Surroundings of a running plan.
 pub struct Context<'a> {
@@ -72,16 +79,24 @@ impl Context<'_> {
         Some(self.session.as_mut()?.get_mut().current_role())
     }
 
-    /// Routines run as the owner of a table until [`Context::act_again`]; `None`: there are none, or they do so anyway.
-    pub(super) fn act_as(&mut self, owner: Oid) -> Option<Caller> {
-        let session = self.session.as_mut()?.get_mut();
-        (session.current_role() != owner).then(|| session.act_as(owner))
+    /// Runs routines and built-in functions as `role` until [`Context::act_again`].
+    pub(super) fn act_as(&mut self, role: Oid) -> SavedRole {
+        let view = self.eval.session.with_role(role);
+        let view = view.map(|view| std::mem::replace(&mut self.eval.session, view));
+        let caller = self.session.as_mut().and_then(|session| {
+            let session = session.get_mut();
+            (session.current_role() != role).then(|| Box::new(session.act_as(role)))
+        });
+        SavedRole { caller, view }
     }
 
-    /// They run as before.
-    pub(super) fn act_again(&mut self, caller: Option<Caller>) {
+    /// Restores the role that was active before [`Context::act_as`].
+    pub(super) fn act_again(&mut self, SavedRole { caller, view }: SavedRole) {
+        if let Some(view) = view {
+            self.eval.session = view;
+        }
         if let Some((session, caller)) = self.session.as_mut().zip(caller) {
-            session.get_mut().act_again(caller);
+            session.get_mut().act_again(*caller);
         }
     }
 

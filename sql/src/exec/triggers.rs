@@ -324,7 +324,7 @@ pub async fn after_statement(cx: &mut Context<'_>, events: &mut Events) -> Resul
     for (triggers, event, rows, role) in std::mem::take(&mut events.statements).queued {
         run_after(cx, &changed, next..rows, &mut tables).await?;
         next = rows;
-        let caller = role.and_then(|role| cx.act_as(role));
+        let caller = role.map(|role| cx.act_as(role)).unwrap_or_default();
         let fired = triggers.around(cx, TriggerTiming::After, event, &changed).await;
         cx.act_again(caller);
         fired?;

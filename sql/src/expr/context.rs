@@ -19,6 +19,10 @@ use crate::{Result, SqlError};
 
 /// What functions ask of the session. Methods with a default are features that a caller may lack.
 pub trait SessionView: Send + Sync {
+    /// Returns this session with the privileges of `role`, or `None` if that changes nothing.
+    fn with_role(&self, _role: Oid) -> Option<Arc<dyn SessionView>> {
+        None
+    }
     /// Wall clock, microseconds since the Unix epoch (through the node's `Clock`).
     fn clock_micros(&self) -> u64;
     /// 64 random bits (through the node's `Rng`).

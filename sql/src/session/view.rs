@@ -168,6 +168,7 @@ pub struct SettingChange {
 }
 
 /// A session at one version of catalog and settings.
+#[derive(Clone)]
 pub struct View {
     pub(super) node: Arc<SqlNode>,
     pub(super) catalog: Arc<Catalog>,
@@ -323,6 +324,16 @@ impl View {
 }
 
 impl SessionView for View {
+    fn with_role(&self, role: Oid) -> Option<Arc<dyn SessionView>> {
+        if self.acting.current.id == role {
+            return None;
+        }
+        let mut view = View::clone(self);
+        let dropped = || Arc::new(Role::new(role, ""));
+        view.acting.current = self.catalog.roles.get(role).cloned().unwrap_or_else(dropped);
+        Some(Arc::new(view))
+    }
+
     fn check_cancel(&self) -> Result<()> {
         if self.cancel.is_canceled() {
             return Err(TxnError::Canceled.into());

@@ -254,3 +254,24 @@ fn after_triggers_run_as_the_role_that_queued_them() {
         assert_eq!(admin.sql("TABLE log ORDER BY 1").await, ["a ann", "b ann", "c ann", "d postgres"]);
     });
 }
+
+#[test]
+fn foreign_key_actions_call_built_in_functions_as_the_table_owner() {
+    with_nodes(1, |_, [near, _far]| async move {
+        let mut admin = Client::new(&near, 1);
+        for sql in [
+            SETUP,
+            "CREATE SEQUENCE s",
+            "CREATE TABLE child (k int REFERENCES t ON DELETE SET NULL \
+             CHECK (k IS NOT NULL OR setval('s', 7) > 0))",
+            "INSERT INTO child VALUES (1)",
+            "ALTER TABLE child OWNER TO ann",
+        ] {
+            admin.sql(sql).await;
+        }
+        assert_denied(&mut admin, "DELETE FROM t").await;
+        admin.sql("GRANT UPDATE ON s TO ann").await;
+        admin.sql("DELETE FROM t").await;
+        assert_eq!(admin.sql("SELECT nextval('s')").await, ["8"]);
+    });
+}
