@@ -97,6 +97,8 @@ fn argument(kind: TypeKind) -> Option<Scalar> {
     let version = func::lookup_function("version")[0];
     let text = Scalar::Call { function: version, args: Vec::new(), ty: TypeKind::Text.into(), position: 0 };
     let kind = match kind {
+        // Only a session resolves the row types of system catalogs; schema_inspection.sql covers them.
+        kind if cairn_sql::catalog::system::described(kind.oid()).is_some() => return None,
         TypeKind::Any | TypeKind::AnyElement | TypeKind::AnyNonArray | TypeKind::AnyCompatible => {
             TypeKind::Int4
         }

@@ -60,3 +60,8 @@ SELECT typname,
   (SELECT array_agg(attname ORDER BY attnum) FROM pg_attribute JOIN pg_class c ON attrelid = c.oid WHERE attnum > 0 AND reltype = y.oid),
   (SELECT count(*) || '/' || count(adnum) FROM pg_class c LEFT JOIN pg_attrdef ON adrelid = c.oid WHERE reltype = y.oid)
 FROM pg_type y WHERE typname IN ('t', 'pg_enum', 'int4') ORDER BY 1;
+
+-- Calls with catalog rows as arguments can be stored.
+CREATE VIEW true_types AS SELECT information_schema._pg_truetypid(a, y), information_schema._pg_truetypmod(a, y::pg_type)
+FROM pg_attribute a JOIN pg_type y ON y.oid = atttypid WHERE attrelid = 't'::regclass AND attname = 'b';
+TABLE true_types;
