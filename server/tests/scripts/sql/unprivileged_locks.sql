@@ -10,7 +10,7 @@ SET lock_timeout = '2s';
 --! session guest
 SET SESSION AUTHORIZATION locks_guest;
 BEGIN;
---! differs: one warning for a table, and none for its columns
+--! cairn: PostgreSQL also revokes nothing, but then blocks GRANT on these objects
 DROP OWNED BY locks_guest;
 ALTER ROLE locks_guest PASSWORD 'secret';
 ALTER ROLE locks_guest SET work_mem = '5MB';
