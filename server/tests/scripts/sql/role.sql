@@ -142,6 +142,7 @@ CREATE SCHEMA apart;
 CREATE TABLE apart.counted (n int);
 CREATE SEQUENCE numbers;
 CREATE ROLE auditor;
+REVOKE USAGE ON SCHEMA public FROM PUBLIC;
 SET ROLE auditor;
 SELECT * FROM counted;
 RESET ROLE;
