@@ -880,13 +880,13 @@ fn a_unique_index_that_is_filled_has_one_row_for_each_key() {
             let error = attempt(&mut client, change).await.err().unwrap_or_default();
             assert!(error.starts_with(state) && error.is_empty() == state.is_empty(), "{change}: {error}");
         }
-        // Who still sees rows that are gone must not make an index without them.
+        // The new index lacks rows that were deleted after the snapshot, so the snapshot must not use it.
         sql(&mut other, "BEGIN ISOLATION LEVEL REPEATABLE READ").await;
         assert_eq!(sql(&mut other, "SELECT count(*) FROM t").await, [[3]]);
         sql(&mut client, "DELETE FROM t").await;
-        let refused =
-            attempt(&mut other, "CREATE INDEX ON t (b, a)").await.expect_err("they would be missed");
-        assert!(refused.starts_with("0A000"), "{refused}");
+        sql(&mut other, "CREATE INDEX ON t (b, a)").await;
+        sql(&mut other, "ALTER TABLE t DROP CONSTRAINT u; SET enable_seqscan = off").await;
+        assert_eq!(sql(&mut other, "SELECT a FROM t WHERE b = 3").await, [[2]]);
         sql(&mut other, "ROLLBACK").await;
         other.close().await;
         client.close().await;
