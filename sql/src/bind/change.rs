@@ -19,7 +19,7 @@ use crate::catalog::privilege::Rights;
 use crate::catalog::{ColumnDesc, Identity, NamedMember, PolicyCommand, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::CastContext;
+use crate::func::{CastContext, IDENTITY_NEXTVAL};
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{Assignment, JoinKind, OnConflict};
 use crate::plan::{Moment, OutputColumn};
@@ -377,7 +377,18 @@ impl Binder<'_> {
         };
         // Positions within the default's text would point into the wrong statement.
         let bind = |binder: &mut Self| {
-            let value = binder.stored_expression(text, "DEFAULT expressions")?;
+            let mut value = binder.stored_expression(text, "DEFAULT expressions")?;
+            // The default of a view can replace that of the column, and may name any sequence.
+            if column.identity.is_some()
+                && let Scalar::Call { function, args, .. } = &mut value
+                && function.name == "nextval"
+                && let [Scalar::Const { value: Datum::Oid(id), .. }] = args.as_slice()
+                && let Some(sequence) = binder.catalog.relation(*id)
+                && sequence.sequence.as_ref().and_then(|sequence| sequence.owned_by)
+                    == Some((table.id, column.attnum))
+            {
+                *function = &IDENTITY_NEXTVAL;
+            }
             binder.assign(table, position, value, NOWHERE)
         };
         bind(self).map_err(|mut error| {

@@ -127,7 +127,12 @@ pub trait SessionView: Send + Sync {
     fn sequence_position(&self, _sequence: Oid) -> Option<(i64, bool)> {
         None
     }
-    /// `nextval`. Evaluation does not wait: the session has reserved a block of values before.
+    /// Fails with 42501 unless the current role may call `nextval` on the sequence.
+    fn check_nextval_privilege(&self, _sequence: Oid) -> Result<()> {
+        Err(SqlError::unsupported("nextval"))
+    }
+    /// `nextval` without its privilege check.
+    /// Evaluation does not wait: the session has reserved a block of values before.
     fn nextval(&self, sequence: Oid) -> Result<i64> {
         let _ = sequence;
         Err(SqlError::unsupported("nextval"))

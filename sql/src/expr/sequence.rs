@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{EvalContext, Program, Scalar};
 use crate::Result;
 use crate::catalog::Oid;
+use crate::func::IDENTITY_NEXTVAL;
 use crate::types::Datum;
 
 /// The argument of a `nextval` call that does not depend on the row.
@@ -13,6 +14,8 @@ use crate::types::Datum;
 pub enum SequenceRef {
     /// Known when the statement is planned.
     Constant(Oid),
+    /// The sequence of an identity column, in the default of that column.
+    Identity(Oid),
     /// Known when it runs, such as a parameter or `pg_get_serial_sequence(…)`.
     Computed(Arc<Program>),
 }
@@ -21,7 +24,7 @@ impl SequenceRef {
     /// Returns the sequence if it is a constant.
     pub fn constant(&self) -> Option<Oid> {
         match self {
-            SequenceRef::Constant(sequence) => Some(*sequence),
+            SequenceRef::Constant(sequence) | SequenceRef::Identity(sequence) => Some(*sequence),
             SequenceRef::Computed(_) => None,
         }
     }
@@ -46,6 +49,9 @@ pub fn collect_sequences(scalar: &Scalar, out: &mut Vec<SequenceRef>) {
         && let Ok(program) = Program::compile(arg)
     {
         out.push(match program.as_const() {
+            Some(Datum::Oid(sequence)) if std::ptr::eq(*function, &IDENTITY_NEXTVAL) => {
+                SequenceRef::Identity(*sequence)
+            }
             Some(Datum::Oid(sequence)) => SequenceRef::Constant(*sequence),
             _ => SequenceRef::Computed(Arc::new(program)),
         });
@@ -64,7 +70,12 @@ impl EvalContext {
             return Ok(());
         }
         for (sequence, count) in self.missing_values(calls, rows) {
-            self.session.reserve_sequence(sequence, count).await?;
+            let is_identity =
+                calls.iter().any(|call| matches!(call, SequenceRef::Identity(id) if *id == sequence));
+            // A call that will be refused must not use up values. It raises the error itself.
+            if is_identity || self.session.check_nextval_privilege(sequence).is_ok() {
+                self.session.reserve_sequence(sequence, count).await?;
+            }
         }
         Ok(())
     }

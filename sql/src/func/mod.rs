@@ -77,6 +77,7 @@ pub use registry::{
 };
 pub use sample::SAMPLE;
 pub use search::{SEARCH_ORDER, UPDATE_TRIGGER, compare_search, updated};
+pub use session::IDENTITY_NEXTVAL;
 pub use string::{check_regex, like_prefix, quote_literal, regex_prefix};
 pub use table::{TableFunction, lookup_table_function};
 pub use waiting::Wait;

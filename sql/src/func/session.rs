@@ -95,13 +95,24 @@ fn current_query(c: &EvalContext) -> Datum {
     own.map_or(Datum::Null, |session| Datum::text(session.query))
 }
 
+/// The default of an identity column, which needs no privilege on its sequence. SQL cannot name it.
+pub static IDENTITY_NEXTVAL: Builtin =
+    Builtin::new("nextval", &[Regclass], Int8, Body::Context(nextval)).volatile();
+
+fn nextval(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    context.session.nextval(oid(&args[0])).map(Datum::Int8)
+}
+
 /// nextval and its like take regclass; text converts implicitly.
 static SEQUENCES: &[Builtin] = &[
     Builtin::new(
         "nextval",
         &[Regclass],
         Int8,
-        Body::Context(|c, a| c.session.nextval(oid(&a[0])).map(Datum::Int8)),
+        Body::Context(|c, a| {
+            c.session.check_nextval_privilege(oid(&a[0]))?;
+            nextval(c, a)
+        }),
     )
     .volatile(),
     Builtin::new(

@@ -203,17 +203,9 @@ impl View {
         }
     }
 
-    /// Returns a sequence if the session may call `nextval` on it.
+    /// Returns a sequence if the transaction may write. Checks no privileges.
     fn sequence_to_advance(&self, sequence: Oid) -> Result<(&Arc<TableDesc>, &SequenceDesc)> {
         let (table, described) = self.sequence(sequence)?;
-        let of_identity = described.owned_by.and_then(|(owner, attnum)| {
-            let owner = self.catalog.get(owner)?;
-            owner.columns[owner.position_of(attnum)?].identity
-        });
-        // Whoever may insert rows may give them their identity.
-        if of_identity.is_none() {
-            self.may(table, Rights::USAGE.and(Rights::UPDATE))?;
-        }
         self.check_writable("nextval()")?;
         Ok((table, described))
     }
@@ -537,6 +529,10 @@ impl SessionView for View {
     fn sequence_position(&self, sequence: Oid) -> Option<(i64, bool)> {
         let state = self.sequence(sequence).ok()?.1.state;
         self.effects.lock().sequences.positions.get(&state).map(|position| (position.value, position.called))
+    }
+
+    fn check_nextval_privilege(&self, sequence: Oid) -> Result<()> {
+        self.may(self.sequence(sequence)?.0, Rights::USAGE.and(Rights::UPDATE))
     }
 
     fn nextval(&self, sequence: Oid) -> Result<i64> {
