@@ -64,3 +64,17 @@ async fn nesting_of_types_is_bounded() {
     ])
     .await;
 }
+
+#[tokio::test]
+async fn a_deep_plan_runs_at_any_depth_of_calls() {
+    let windows: Vec<_> = (0..295).map(|i| format!("sum(x) OVER (ORDER BY x + {i})")).collect();
+    let sql = format!(
+        "CREATE FUNCTION f(n int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+             IF n % 4 = 0 THEN PERFORM {} FROM generate_series(1, 1) x; END IF;
+             RETURN f(n + 1);
+         END $$;
+         SELECT f(0)",
+        windows.join(",")
+    );
+    assert_errors(&[(&sql, "54001")]).await;
+}

@@ -251,9 +251,9 @@ impl Planned {
     }
 }
 
-/// Stack that there is where something is planned, however deep that happens inside of other things: with twice as much, which
-/// it gets where it has less, the longest chains that are not refused are planned.
-const STACK: usize = 2 << 20;
+/// Bytes of stack that suffice to plan and run the deepest statement that the binder accepts.
+/// Routines nest statements, so each level makes sure that this much is left.
+pub(crate) const STACK: usize = 4 << 20;
 
 /// Runs what recurses over a statement or a plan.
 pub fn with_stack<T>(plan: impl FnOnce() -> T) -> T {

@@ -706,9 +706,9 @@ impl Session {
 const MOST_BYTES_OF_NOTICES: usize = 128 << 20;
 
 /// Stack that there is at least where a step is taken, for all that does not call further routines.
-const ROOM: usize = 1 << 20;
+const ROOM: usize = crate::plan::STACK;
 /// How much is added where less is left.
-const MORE: usize = 4 << 20;
+const MORE: usize = 2 * ROOM;
 
 /// Waits for what may have statements inside of others, each level of which takes some of the stack.
 async fn with_room<F: Future>(mut future: Pin<Box<F>>) -> F::Output {
