@@ -14,3 +14,5 @@ SELECT jsonb_path_exists((repeat('[', 200) || repeat(']', 200))::jsonb, '$.**.**
 -- During execution rather than constant folding: in a parallel scan, and in an index build.
 SELECT count(*) FROM numbers WHERE repeat('a', n / 60000 * 200000) LIKE '%' || repeat('a', 100000) || '_b'
 CREATE INDEX ON numbers ((repeat('a', 1000000 + n) LIKE '%' || repeat('a', 100000) || '_b'))
+-- In the optimizer. The loop keeps the statement slow if planning becomes fast.
+DO $$ BEGIN LOOP EXECUTE 'SELECT ' || repeat('EXISTS (SELECT x FROM generate_series(1, 1) x WHERE ', 30) || 'true' || repeat(' GROUP BY x ORDER BY x LIMIT 1)', 30); END LOOP; END $$

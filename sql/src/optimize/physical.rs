@@ -35,6 +35,8 @@ pub struct Builder<'a> {
 impl Builder<'_> {
     /// The physical plan for a logical one.
     pub fn build(&self, plan: Plan, wish: &Wish) -> Ordered {
+        // Trying several orders for each nested subquery can take exponential time.
+        crate::interrupt::checkpoint();
         let Plan { op, schema } = plan;
         match op {
             logical::Op::Values { rows } => {
