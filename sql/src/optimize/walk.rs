@@ -112,6 +112,16 @@ pub fn reads_with_side_effects(plan: &Plan) -> bool {
         })
 }
 
+/// Returns whether a plan calls `setval`.
+pub fn calls_setval(plan: &Plan) -> bool {
+    fn is_setval(scalar: &Scalar) -> bool {
+        matches!(scalar, Scalar::Call { function, .. } if function.name == "setval")
+    }
+    let mut found = false;
+    for_each_scalar(plan, &mut |scalar| found |= scalar.any(&mut is_setval));
+    found
+}
+
 fn acts(plan: &Plan) -> bool {
     let waits = |source: &RowSource| match source {
         RowSource::Waits { .. } => true,

@@ -214,6 +214,8 @@ pub struct QueryPlan {
     pub has_effects: bool,
     /// See [`walk::reads_with_side_effects`].
     pub reads_with_side_effects: bool,
+    /// Whether it calls `setval`, which a rollback does not undo.
+    pub calls_setval: bool,
     /// Whether its text and the types of its parameters are [`plain`].
     pub is_plain: bool,
     /// What the rows that it changes have to satisfy.
@@ -322,6 +324,7 @@ fn finish(
     let (slots, as_of, locks_rows) = binder.finish();
     let (has_effects, returns_rows) = (walk::has_effects(&plan), returns_rows(&plan.op));
     let reads_with_side_effects = walk::reads_with_side_effects(&plan);
+    let calls_setval = has_effects && walk::calls_setval(&plan);
     let mut sequences = Vec::new();
     walk::for_each_scalar(&plan, &mut |scalar| collect_sequences(scalar, &mut sequences));
     let mut sequences: Vec<Oid> = sequences.iter().filter_map(SequenceRef::constant).collect();
@@ -358,6 +361,7 @@ fn finish(
         changes_rows,
         has_effects,
         reads_with_side_effects,
+        calls_setval,
         is_plain,
         rules: Arc::new(rules),
         views,

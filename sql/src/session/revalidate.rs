@@ -7,8 +7,8 @@
 //! plan before the client sees the first row, the command tag or an error. This costs an extra
 //! request only if the statement has not contacted a leaseholder by then.
 //!
-//! A plan that could reveal data through a side effect is not started this way:
-//! [`Session::lock_tables`] fetches the catalog version first.
+//! A plan that could reveal data through a side effect, or that calls `setval`, is not started
+//! this way: [`Session::lock_tables`] fetches the catalog version first.
 
 use std::sync::Arc;
 

@@ -685,7 +685,9 @@ impl Session {
             txn.lock_relation(relation, strength).await?;
         }
         let hears_nothing = executable.is_unconfirmed && executable.locks(txn.shared).next().is_none();
-        let cannot_defer = executable.may_leak() || executable.tables.is_empty() && executable.is_unconfirmed;
+        let cannot_defer = executable.may_leak()
+            || executable.plan.calls_setval
+            || executable.tables.is_empty() && executable.is_unconfirmed;
         let is_fresh = txn.txn.has_fresh_watch();
         let must_ask = executable.reads_catalog
             || (hears_nothing || cannot_defer && !is_fresh) && !self.routines.is_inside();

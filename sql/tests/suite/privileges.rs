@@ -54,6 +54,23 @@ fn revoke_applies_to_the_next_statement_of_an_open_transaction() {
 }
 
 #[test]
+fn setval_in_an_insert_uses_current_privileges() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+        admin.sql(SETUP).await;
+        admin.sql("CREATE TABLE log (n int); CREATE SEQUENCE s; GRANT ALL ON log TO ann").await;
+        ann.sql("SET ROLE ann").await;
+        for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
+            admin.sql("GRANT UPDATE ON s TO ann").await;
+            ann.sql(&format!("BEGIN ISOLATION LEVEL {level}; INSERT INTO log VALUES (setval('s', 1))")).await;
+            admin.sql("REVOKE UPDATE ON s FROM ann").await;
+            assert_denied(&mut ann, "INSERT INTO log VALUES (setval('s', 999))").await;
+            assert_eq!(admin.sql("SELECT nextval('s')").await, ["2"], "{level}");
+        }
+    });
+}
+
+#[test]
 fn an_open_transaction_follows_policies_and_ignores_unrelated_changes() {
     with_nodes(1, |_, [near, far]| async move {
         let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
