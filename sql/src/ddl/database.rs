@@ -135,9 +135,10 @@ impl Ddl<'_> {
                 Ok(())
             }
             (Some(role), None) => {
-                let mut role = self.role_for_update(role.id).await?;
-                change_settings(&mut role.settings, 0, setting, &self.acting.current)?;
-                self.put_role(role).await
+                self.update_role(role.id, |ddl, role| {
+                    change_settings(&mut role.settings, 0, setting, &ddl.acting.current)
+                })
+                .await
             }
             (None, None) => {
                 Err(SqlError::unsupported("a setting of all roles in all databases")

@@ -32,6 +32,7 @@ mod large_object;
 mod nesting;
 pub mod online;
 mod operator;
+mod own_role;
 mod partition;
 mod persistence;
 mod policy;
@@ -50,6 +51,7 @@ mod view;
 
 pub use column::column_position;
 pub use default_privileges::PendingDefaultPrivileges;
+pub use own_role::PendingRole;
 pub use temporary::Temporary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,6 +87,8 @@ pub struct SchemaChanges {
     pub laid_out: BTreeSet<Oid>,
     /// Likewise, of roles.
     pub roles: BTreeMap<Oid, Option<Arc<Role>>>,
+    /// Changes by roles to themselves that the commit has yet to write. Disjoint from `roles`.
+    pub pending_roles: BTreeMap<Oid, PendingRole>,
     /// Changes to default privileges that the commit has yet to write.
     pub default_privileges: PendingDefaultPrivileges,
     /// Rises with every change, and when some are taken back, for the version of the transaction's own catalog.
@@ -162,7 +166,12 @@ impl SchemaChanges {
 
     /// Whether nothing was changed.
     pub fn is_empty(&self) -> bool {
-        self.touched.is_empty() && self.roles.is_empty() && self.default_privileges.is_empty()
+        self.touched.is_empty() && self.roles.is_empty() && !self.has_pending_writes()
+    }
+
+    /// Returns whether the commit has to write default privileges or roles.
+    pub fn has_pending_writes(&self) -> bool {
+        !self.default_privileges.is_empty() || !self.pending_roles.is_empty()
     }
 
     /// Brings a catalog to where the changes lead; they were committed at `ts`, if at all.
@@ -185,6 +194,7 @@ impl SchemaChanges {
             }
         }
         self.default_privileges.overlay(catalog);
+        self.pending_roles.values().for_each(|pending| pending.overlay(catalog));
         for (id, role) in &self.roles {
             match role {
                 Some(role) => catalog.roles.put(role.clone()),
@@ -205,7 +215,7 @@ impl SchemaChanges {
         if let Some(known) = known.filter(|known| known.made.version == version) {
             return known.made.clone();
         }
-        let has_roles = !self.roles.is_empty() || !self.default_privileges.is_empty();
+        let has_roles = !self.roles.is_empty() || self.has_pending_writes();
         let goes_on =
             |known: &&Last| !has_roles && !known.has_roles && Arc::ptr_eq(&known.temporary, &self.temporary);
         let mut catalog = match known.filter(goes_on).and_then(|known| self.followed(base, known)) {

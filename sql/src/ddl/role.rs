@@ -224,9 +224,7 @@ impl Ddl<'_> {
             return Err(SqlError::unsupported("removing SUPERUSER from the bootstrap superuser")
                 .hint("Use NOLOGIN to disable the role."));
         }
-        let mut role = self.role_for_update(role.id).await?;
-        self.set_options(&mut role, options, text)?;
-        self.put_role(role).await
+        self.update_role(role.id, |ddl, role| ddl.set_options(role, options, text)).await
     }
 
     async fn rename_role(&mut self, from: &Ident, to: &Ident) -> Result<()> {
@@ -306,6 +304,7 @@ impl Ddl<'_> {
                 self.put_role(member).await?;
             }
             store::remove_role(self.txn, role.id).await?;
+            self.changes.pending_roles.remove(&role.id);
             self.changes.roles.insert(role.id, None);
             self.changes.count += 1;
         }
@@ -503,12 +502,19 @@ impl Ddl<'_> {
     }
 
     pub(super) async fn put_role(&mut self, role: Role) -> Result<()> {
+        if let Some(pending) = self.changes.pending_roles.get(&role.id)
+            && let Some(committed) = self.node.catalog().roles.get(role.id)
+        {
+            pending.check_conflict(committed)?;
+        }
         // This locks a cluster-wide key, so skip it once a committed role has raised the format.
         let is_first = self.node.catalog().roles.iter().all(|role| role.id < FIRST_USER_OID);
         if is_first {
             SqlNode::need_roles(self.txn).await?;
         }
         store::write_role(self.txn, &role).await?;
+        // `role` was read through the overlay, so it includes the pending change.
+        self.changes.pending_roles.remove(&role.id);
         self.changes.roles.insert(role.id, Some(Arc::new(role)));
         self.changes.count += 1;
         Ok(())

@@ -397,8 +397,8 @@ impl Session {
         self.hold_cursors().await?;
         // Functions that their queries call may have left something to look at.
         self.settle_noted().await?;
-        if !self.present_changes().default_privileges.is_empty() {
-            Box::pin(self.write_default_privileges()).await?;
+        if self.present_changes().has_pending_writes() {
+            Box::pin(self.write_pending_changes()).await?;
         }
         if self.has_noted() {
             Box::pin(self.begin_notifying()).await?;
@@ -406,13 +406,16 @@ impl Session {
         Ok(())
     }
 
-    async fn write_default_privileges(&mut self) -> Result<()> {
+    async fn write_pending_changes(&mut self) -> Result<()> {
         let means = self.means_of_ddl();
         let txn = self.txn.as_deref_mut().expect("a transaction is committing");
         // The transaction may have become READ ONLY after it made the change.
         txn.txn.set_read_only(false);
         txn.txn.begin_statement().await?;
-        means.ddl(&self.node, txn, "COMMIT").write_default_privileges().await
+        let mut ddl = means.ddl(&self.node, txn, "COMMIT");
+        // Roles come last, so that none stays locked while the commit waits for a schema.
+        ddl.write_default_privileges().await?;
+        ddl.write_pending_roles().await
     }
 
     fn has_noted(&self) -> bool {

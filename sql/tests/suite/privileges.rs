@@ -292,3 +292,29 @@ fn foreign_key_actions_call_built_in_functions_as_the_table_owner() {
         assert_eq!(admin.sql("SELECT nextval('s')").await, ["8"]);
     });
 }
+
+#[test]
+fn a_role_cannot_block_or_undo_its_revocation() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+        admin.sql(SETUP).await;
+        admin.sql("SET lock_timeout = '1s'; ALTER ROLE ann LOGIN").await;
+        ann.sql("SET ROLE ann").await;
+        let begin = "BEGIN ISOLATION LEVEL READ COMMITTED";
+        ann.sql(&format!("{begin}; ALTER ROLE ann PASSWORD 'a'; ALTER ROLE ann SET work_mem = '5MB'")).await;
+        let settings = "SELECT rolconfig::text FROM pg_roles WHERE rolname = 'ann'";
+        assert_eq!(ann.sql(settings).await, ["{work_mem=5MB}"]);
+        admin.sql("REVOKE readers FROM ann; ALTER ROLE ann NOLOGIN").await;
+        ann.sql("COMMIT").await;
+        assert_eq!(admin.sql(settings).await, ["{work_mem=5MB}"]);
+        let state = "SELECT rolcanlogin::int, pg_has_role('ann', 'readers', 'MEMBER')::int, \
+            (rolpassword IS NOT NULL)::int FROM pg_authid WHERE rolname = 'ann'";
+        assert_eq!(admin.sql(state).await, ["0|0|1"]);
+
+        ann.sql(&format!("{begin}; ALTER ROLE ann PASSWORD 'b'")).await;
+        admin.sql("ALTER ROLE ann PASSWORD NULL").await;
+        let error = ann.run("COMMIT").await.expect_err("both changed the password");
+        assert_eq!(error.state(), SqlState::SERIALIZATION_FAILURE);
+        assert_eq!(admin.sql(state).await, ["0|0|0"]);
+    });
+}
