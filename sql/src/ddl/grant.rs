@@ -292,6 +292,7 @@ impl Ddl<'_> {
                 self.change_event_triggers(&EventTriggerStatement::Alter { name, change }).await?;
             }
             let owner = self.named(to)?.id;
+            self.hold_roles(&[owner]).await?;
             for object in large_objects {
                 LargeObjects { txn: &mut *self.txn, database }.give(object, owner).await?;
             }

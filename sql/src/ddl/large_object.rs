@@ -38,6 +38,7 @@ impl Ddl<'_> {
             let role = catalog.roles.get(owner).map_or(String::new(), |role| role.name.clone());
             return Err(denied(format!("must be member of role \"{role}\"")));
         }
-        objects.give(object, owner).await
+        self.hold_roles(&[owner]).await?;
+        LargeObjects { txn: &mut *self.txn, database: self.database }.give(object, owner).await
     }
 }

@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use cairn_txn::LockStrength;
+use cairn_txn::{LockStrength, TxnError};
 
-use super::{Ddl, object_lock};
+use super::{Ddl, Temporary, object_lock};
 use crate::ast::{GrantRole, Ident, Password, RoleName, RoleOptions, RoleStatement};
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::privilege::FutureRights;
@@ -20,6 +21,9 @@ use crate::session::SqlNode;
 use crate::storage::ids;
 use crate::types::{Datum, TextContext, Type, TypeKind, parse_text};
 use crate::{Result, SqlError, SqlState};
+
+/// How long DROP ROLE waits for a disconnecting session to release its temporary objects.
+const SESSION_EXIT_WAIT: Duration = Duration::from_secs(1);
 
 impl Ddl<'_> {
     /// Changes roles.
@@ -150,8 +154,27 @@ impl Ddl<'_> {
         if details.is_empty() {
             return Ok(());
         }
-        let message = format!("role \"{}\" cannot be dropped because some objects depend on it", role.name);
-        Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message).detail(details.join("\n")))
+        Err(has_dependents(role).detail(details.join("\n")))
+    }
+
+    /// Fails with 2BP01 if a temporary object of another session refers to `role`.
+    async fn check_no_temporary_objects(&mut self, role: &Role) -> Result<()> {
+        // This transaction has dropped the session's own objects, but their lock lasts until it
+        // commits and cannot be told apart from that of another session.
+        if self.changes.temporary.roles().contains(&role.id) {
+            return Ok(());
+        }
+        let key = Temporary::role_lock(role.id);
+        let timeout = self.txn.set_lock_timeout(Some(SESSION_EXIT_WAIT));
+        let locked = self.txn.lock(&key, LockStrength::Exclusive).await;
+        self.txn.set_lock_timeout(timeout);
+        match locked {
+            Err(TxnError::LockTimeout) => Err(has_dependents(role)
+                .detail("temporary objects of another session")
+                .hint("Drop the objects in that session, or end it.")),
+            Err(error) => Err(error.into()),
+            Ok(()) => Ok(self.txn.unlock(&key, None).await?),
+        }
     }
 
     /// How default privileges, if they do, name a role.
@@ -281,11 +304,16 @@ impl Ddl<'_> {
             self.lock_and_refresh_roles(role.id, LockStrength::SchemaChange).await?;
             let databases: Vec<Oid> = self.catalog().databases().map(|database| database.id).collect();
             let mut objects = Vec::new();
+            // The snapshot lacks the objects of transactions that the lock has waited for.
+            let now = self.txn.newest().await?;
             for database in databases {
-                let own = self.large_objects_of(database, &[role.id]).await?;
-                objects.extend(own.into_iter().map(|object| (database, object)));
+                let before = self.txn.look_at(now, false);
+                let own = self.large_objects_of(database, &[role.id]).await;
+                self.txn.look_back(before);
+                objects.extend(own?.into_iter().map(|object| (database, object)));
             }
             self.check_unused(&role, &objects)?;
+            self.check_no_temporary_objects(&role).await?;
             let catalog = self.catalog();
             for database in catalog.databases() {
                 let is_own = |(of, ..): &(Oid, String, String)| *of == role.id;
@@ -523,6 +551,11 @@ impl Ddl<'_> {
 
 pub(super) fn may_change_roles(role: &Role) -> bool {
     role.is_superuser || role.creates_roles
+}
+
+fn has_dependents(role: &Role) -> SqlError {
+    let message = format!("role \"{}\" cannot be dropped because some objects depend on it", role.name);
+    SqlError::new(SqlState::DEPENDENT_OBJECTS, message)
 }
 
 fn undefined(name: &str) -> SqlError {

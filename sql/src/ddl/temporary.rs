@@ -5,11 +5,13 @@
 //! them is listed as garbage from the beginning, under the session's own lock. Whoever gets that lock may clear them away: the
 //! session has ended, or its node has. What needs something that another session has dropped is left out when they are laid over.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::dependents::remove_orphans;
-use super::{Ddl, SchemaChanges, garbage};
+use bytes::Bytes;
+
+use super::dependents::{remove_orphans, roles_in};
+use super::{Ddl, SchemaChanges, garbage, name_lock};
 use crate::ast::ObjectName;
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::privilege::Rights;
@@ -27,6 +29,16 @@ pub struct Temporary {
 }
 
 impl Temporary {
+    /// Returns the lock that sessions share while their temporary objects refer to `role`.
+    pub fn role_lock(role: Oid) -> Bytes {
+        name_lock(role, "temporary objects")
+    }
+
+    /// Returns the droppable roles that the relations refer to.
+    pub fn roles(&self) -> BTreeSet<Oid> {
+        self.relations.values().flat_map(|table| roles_in(table)).collect()
+    }
+
     /// What is listed as garbage of them, as long as nobody has collected it.
     pub fn listed(&self) -> Vec<Oid> {
         self.relations.values().flat_map(|table| listed_ids(table)).collect()

@@ -5,15 +5,18 @@
 
 use std::sync::Arc;
 
-use cairn_txn::{Txn, TxnOptions};
+use cairn_txn::{LockStrength, Txn, TxnOptions};
 use parking_lot::Mutex;
 
 use super::Context;
-use crate::catalog::Oid;
+use crate::catalog::store::system_key;
 use crate::catalog::system::{CatalogSource, Row};
+use crate::catalog::{FIRST_USER_OID, Oid};
+use crate::ddl::object_lock;
 use crate::func::ObjectCall;
 use crate::role::denied;
 use crate::session::SqlNode;
+use crate::storage::ids;
 use crate::storage::large_object::{LargeObjects, Part, Place};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
@@ -204,9 +207,30 @@ impl Served<'_> {
         self.objects.write(object, from, data).await
     }
 
+    /// Locks the current role against DROP ROLE and returns it. Fails with 42704 if it was dropped.
+    async fn hold_current_role(&mut self) -> Result<Oid> {
+        let dropped = |name: &str| {
+            SqlError::new(SqlState::UNDEFINED_OBJECT, format!("role \"{name}\" was concurrently dropped"))
+        };
+        let role = self.source.roles().find(&self.user).map(|role| role.id);
+        let role = role.ok_or_else(|| dropped(&self.user))?;
+        if role < FIRST_USER_OID {
+            return Ok(role);
+        }
+        let txn = &mut *self.objects.txn;
+        txn.lock(&object_lock(role), LockStrength::AccessShare).await?;
+        self.node.catch_up_with(txn).await?;
+        // The node's catalog also lacks a role that this transaction has created.
+        let is_committed = self.node.catalog().roles.get(role).is_some();
+        if is_committed || txn.get_newest(&system_key(ids::ROLES, role.into())).await?.is_some() {
+            return Ok(role);
+        }
+        Err(dropped(&self.user))
+    }
+
     /// Makes an object, of some OID where none is given.
     async fn create(&mut self, wanted: Oid) -> Result<Oid> {
-        let user = self.source.roles().find(&self.user).map_or(0, |role| role.id);
+        let user = self.hold_current_role().await?;
         loop {
             let object = if wanted == 0 { self.node.new_oid().await? } else { wanted };
             if self.objects.create(object, user).await? {

@@ -1,8 +1,9 @@
 //! Temporary relations of a session (`ddl/temporary.rs`): from the first one to the session's end.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_txn::{Txn, TxnOptions};
+use cairn_txn::{LockStrength, Txn, TxnOptions};
 
 use super::plan_cache::Executable;
 use super::{Building, Session, SqlNode};
@@ -17,6 +18,8 @@ use crate::{Result, SqlError, SqlState};
 pub(super) struct Keeper {
     owner: Oid,
     txn: Txn,
+    /// The roles whose [`Temporary::role_lock`] it holds.
+    roles: BTreeSet<Oid>,
     /// For the collector of this node, which so need not try the lock.
     _mark: Building,
 }
@@ -27,7 +30,15 @@ impl Keeper {
         let options = TxnOptions { session: session.into(), is_lasting: true, ..TxnOptions::default() };
         let mut txn = node.db().begin(options);
         txn.lock(&object_lock(owner), IN_USE).await?;
-        Ok(Keeper { owner, txn, _mark: mark })
+        Ok(Keeper { owner, txn, roles: BTreeSet::new(), _mark: mark })
+    }
+
+    async fn hold_roles(&mut self, roles: &BTreeSet<Oid>) -> Result<()> {
+        for role in roles - &self.roles {
+            self.txn.lock(&Temporary::role_lock(role), LockStrength::Share).await?;
+            self.roles.insert(role);
+        }
+        Ok(())
     }
 }
 
@@ -57,7 +68,9 @@ impl Session {
         if !keeper.txn.has_lost_locks() {
             return kept.map_err(SqlError::from);
         }
-        let keeper = Keeper::new(&self.node, self.id, keeper.owner).await?;
+        let mut keeper = Keeper::new(&self.node, self.id, keeper.owner).await?;
+        let roles = self.resting.temporary.roles();
+        keeper.hold_roles(&roles).await?;
         let mut txn = self.node.db().begin(TxnOptions { read_only: true, ..TxnOptions::default() });
         txn.begin_statement().await?;
         let listed = scan_all(&mut txn, ids::GARBAGE).await;
@@ -87,6 +100,25 @@ impl Session {
             Box::pin(self.keep_temporary()).await?;
         }
         Ok(())
+    }
+
+    /// Before a commit, protects the roles that temporary objects will refer to from DROP ROLE.
+    pub(super) async fn hold_temporary_roles(&mut self) -> Result<()> {
+        let roles = self.present_changes().settled().temporary.roles();
+        let Some(keeper) = &mut self.keeper else { return Ok(()) };
+        keeper.hold_roles(&roles).await
+    }
+
+    /// After a transaction, releases the roles that no temporary object refers to.
+    pub(super) async fn release_temporary_roles(&mut self) {
+        let Some(keeper) = &mut self.keeper else { return };
+        let unused = &keeper.roles - &self.resting.temporary.roles();
+        for role in unused {
+            keeper.roles.remove(&role);
+            if let Err(error) = keeper.txn.unlock(&Temporary::role_lock(role), None).await {
+                tracing::debug!(%error, role, "could not release the role of a temporary object");
+            }
+        }
     }
 
     /// A transaction has committed that changed the catalog.

@@ -347,6 +347,7 @@ impl Session {
         if has_ddl && self.keeper.is_some() {
             // A rewrite or an index build may have read a temporary table that was being collected.
             Box::pin(self.keep_temporary()).await?;
+            Box::pin(self.hold_temporary_roles()).await?;
         }
         let allocated_at = self.finish_sequences().await;
         self.check_advisory().await?;
@@ -380,6 +381,9 @@ impl Session {
                 self.journal.give_up();
             }
             Err(_) => self.settings.restore(&txn.saved),
+        }
+        if has_ddl && self.keeper.is_some() {
+            Box::pin(self.release_temporary_roles()).await;
         }
         self.end_advisory(0).await;
         if self.settling.is_some() {
@@ -443,6 +447,9 @@ impl Session {
     /// A transaction that does not commit leaves nothing in the session.
     pub(super) async fn leave(&mut self, txn: &Transaction) {
         self.finish_changes(txn);
+        if self.keeper.is_some() {
+            Box::pin(self.release_temporary_roles()).await;
+        }
         self.settings.restore(&txn.saved);
         self.end_advisory(0).await;
         if self.settling.is_some() {

@@ -318,3 +318,31 @@ fn a_role_cannot_block_or_undo_its_revocation() {
         assert_eq!(admin.sql(state).await, ["0|0|0"]);
     });
 }
+
+#[test]
+fn drop_role_sees_objects_of_concurrent_transactions() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+        admin.sql(SETUP).await;
+        for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
+            let drop_role = format!("BEGIN ISOLATION LEVEL {level}; DROP ROLE ann");
+            for (create, remove) in [
+                ("SET LOCAL ROLE ann; SELECT lo_create(7)", "SELECT lo_unlink(7)"),
+                ("SELECT lo_create(7); ALTER LARGE OBJECT 7 OWNER TO ann", "SELECT lo_unlink(7)"),
+                ("SET LOCAL ROLE ann; CREATE TEMPORARY TABLE mine (a int)", "DROP TABLE mine"),
+            ] {
+                ann.sql(&format!("BEGIN; {create}")).await;
+                let (dropped, _) =
+                    futures_util::join!(admin.run(&drop_role), ann.sql("SELECT pg_sleep(1); COMMIT"));
+                assert_eq!(dropped.expect_err(create).state(), SqlState::DEPENDENT_OBJECTS, "{level}");
+                admin.sql("ROLLBACK").await;
+                ann.sql(remove).await;
+            }
+        }
+        ann.sql("SET ROLE ann").await;
+        admin.sql("BEGIN; DROP ROLE ann").await;
+        let (created, _) =
+            futures_util::join!(ann.run("SELECT lo_create(7)"), admin.sql("SELECT pg_sleep(1); COMMIT"));
+        assert_eq!(created.expect_err("the role is gone").state(), SqlState::UNDEFINED_OBJECT);
+    });
+}
