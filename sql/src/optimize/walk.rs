@@ -1,6 +1,6 @@
 //! Walking over plans.
 
-use crate::expr::Scalar;
+use crate::expr::{Scalar, SequenceRef, collect_sequences};
 use crate::func::Volatility;
 use crate::plan::aggregate::AggregateFunction;
 use crate::plan::logical::{CommonTable, Op, Plan, Subquery};
@@ -112,13 +112,21 @@ pub fn reads_with_side_effects(plan: &Plan) -> bool {
         })
 }
 
-/// Returns whether a plan calls `setval`.
-pub fn calls_setval(plan: &Plan) -> bool {
-    fn is_setval(scalar: &Scalar) -> bool {
-        matches!(scalar, Scalar::Call { function, .. } if function.name == "setval")
+/// Returns whether a plan calls `setval`, which a rollback does not undo, or `nextval` on a
+/// sequence that is known only at run time, which revalidation cannot check.
+pub fn needs_fresh_privileges(plan: &Plan) -> bool {
+    fn is_affected(scalar: &Scalar) -> bool {
+        let Scalar::Call { function, args, .. } = scalar else { return false };
+        if function.name != "nextval" {
+            return function.name == "setval";
+        }
+        let mut calls = Vec::new();
+        collect_sequences(scalar, &mut calls);
+        let has_volatile_argument = args.iter().any(Scalar::is_volatile);
+        has_volatile_argument || calls.first().and_then(SequenceRef::constant).is_none()
     }
     let mut found = false;
-    for_each_scalar(plan, &mut |scalar| found |= scalar.any(&mut is_setval));
+    for_each_scalar(plan, &mut |scalar| found |= scalar.any(&mut is_affected));
     found
 }
 

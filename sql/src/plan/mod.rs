@@ -214,8 +214,8 @@ pub struct QueryPlan {
     pub has_effects: bool,
     /// See [`walk::reads_with_side_effects`].
     pub reads_with_side_effects: bool,
-    /// Whether it calls `setval`, which a rollback does not undo.
-    pub calls_setval: bool,
+    /// See [`walk::needs_fresh_privileges`].
+    pub needs_fresh_privileges: bool,
     /// Whether its text and the types of its parameters are [`plain`].
     pub is_plain: bool,
     /// What the rows that it changes have to satisfy.
@@ -229,6 +229,8 @@ pub struct QueryPlan {
     pub families: Vec<Arc<Family>>,
     /// Sequences that it names to draw values from.
     pub sequences: Vec<Oid>,
+    /// Those of them that need a privilege, which identity defaults do not.
+    pub checked_sequences: Vec<Oid>,
     /// The rights that it takes.
     pub needs: Needs,
     /// What the rows of a cursor's query have behind `columns`.
@@ -324,9 +326,13 @@ fn finish(
     let (slots, as_of, locks_rows) = binder.finish();
     let (has_effects, returns_rows) = (walk::has_effects(&plan), returns_rows(&plan.op));
     let reads_with_side_effects = walk::reads_with_side_effects(&plan);
-    let calls_setval = has_effects && walk::calls_setval(&plan);
+    let needs_fresh_privileges = has_effects && walk::needs_fresh_privileges(&plan);
     let mut sequences = Vec::new();
     walk::for_each_scalar(&plan, &mut |scalar| collect_sequences(scalar, &mut sequences));
+    let checked = sequences.iter().filter(|call| matches!(call, SequenceRef::Constant(_)));
+    let mut checked_sequences: Vec<Oid> = checked.filter_map(SequenceRef::constant).collect();
+    checked_sequences.sort_unstable();
+    checked_sequences.dedup();
     let mut sequences: Vec<Oid> = sequences.iter().filter_map(SequenceRef::constant).collect();
     sequences.sort_unstable();
     sequences.dedup();
@@ -361,13 +367,14 @@ fn finish(
         changes_rows,
         has_effects,
         reads_with_side_effects,
-        calls_setval,
+        needs_fresh_privileges,
         is_plain,
         rules: Arc::new(rules),
         views,
         roles,
         families,
         sequences,
+        checked_sequences,
         needs,
         places,
         current,

@@ -7,8 +7,8 @@
 //! plan before the client sees the first row, the command tag or an error. This costs an extra
 //! request only if the statement has not contacted a leaseholder by then.
 //!
-//! A plan that could reveal data through a side effect, or that calls `setval`, is not started
-//! this way: [`Session::lock_tables`] fetches the catalog version first.
+//! A plan that could reveal data through a side effect, calls `setval` or computes the argument of
+//! `nextval` is not started this way: [`Session::lock_tables`] fetches the catalog version first.
 
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use super::Session;
 use super::plan_cache::Executable;
 use super::view::View;
 use crate::catalog::{Catalog, Oid, TableDesc, oids};
+use crate::expr::SessionView;
 use crate::{Result, SqlError, SqlState};
 
 impl Session {
@@ -61,6 +62,12 @@ impl Session {
         }
         let (plan, view) = (&executable.plan, self.derived().view.clone());
         self.check_rights(&plan.needs)?;
+        for sequence in &plan.checked_sequences {
+            // Without the privilege at the start, the call has either failed or not been evaluated.
+            if planned_with.check_nextval_privilege(*sequence).is_ok() {
+                view.check_nextval_privilege(*sequence)?;
+            }
+        }
         let (old, new) = (&*planned_with.catalog, &*view.catalog);
         let version = |catalog: &Catalog, id: Oid| catalog.get(id).map(|object| object.version);
         let is_unchanged = |id: Oid| version(old, id) == version(new, id);

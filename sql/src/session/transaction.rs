@@ -696,7 +696,7 @@ impl Session {
         }
         let hears_nothing = executable.is_unconfirmed && executable.locks(txn.shared).next().is_none();
         let cannot_defer = executable.may_leak()
-            || executable.plan.calls_setval
+            || executable.plan.needs_fresh_privileges
             || executable.tables.is_empty() && executable.is_unconfirmed;
         let is_fresh = txn.txn.has_fresh_watch();
         let must_ask = executable.reads_catalog

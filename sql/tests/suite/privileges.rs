@@ -346,3 +346,26 @@ fn drop_role_sees_objects_of_concurrent_transactions() {
         assert_eq!(created.expect_err("the role is gone").state(), SqlState::UNDEFINED_OBJECT);
     });
 }
+
+#[test]
+fn nextval_in_an_insert_uses_current_memberships() {
+    with_nodes(1, |_, [near, far]| async move {
+        let (mut admin, mut ann) = (Client::new(&near, 1), Client::new(&far, 2));
+        admin.sql(SETUP).await;
+        admin.sql("CREATE TABLE log (n int, id int GENERATED ALWAYS AS IDENTITY); CREATE SEQUENCE s").await;
+        admin.sql("GRANT ALL ON log TO ann; GRANT USAGE ON s, log_id_seq TO readers").await;
+        ann.sql("SET ROLE ann").await;
+        for value in ["nextval('s')", "nextval(concat('s', left(current_user::text, 0))::regclass)", "1"] {
+            let insert = format!("INSERT INTO log VALUES ({value})");
+            admin.sql("GRANT readers TO ann").await;
+            ann.sql(&format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {insert}")).await;
+            admin.sql("REVOKE readers FROM ann").await;
+            if value == "1" {
+                // The identity default needs no privilege.
+                ann.sql(&insert).await;
+            } else {
+                assert_denied(&mut ann, &insert).await;
+            }
+        }
+    });
+}
