@@ -164,7 +164,13 @@ impl View {
                 is_exhausted,
                 expires_nanos: sent_nanos + CACHE_LEASE.as_nanos() as u64,
             };
-            held.push(if is_local { Block { count: 0, ..block } } else { block });
+            if is_local {
+                // `LogAhead` hands out nothing, so its version may be that of another session's
+                // call. Adopting it would let a later `Return` rewind the counter past that value.
+                held.blocks.retain(|old| old.version.epoch == block.version.epoch);
+            } else {
+                held.push(block);
+            }
             own.reserved.insert(state, held);
             own.logged_at = own.logged_at.max(logged_at);
         }
