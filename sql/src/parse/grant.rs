@@ -8,7 +8,7 @@ use crate::ast::{
 use crate::error::{Result, SqlError, SqlState};
 
 /// Rights that are words of the grammar, or none in it.
-const RIGHTS: [&str; 13] = [
+const RIGHTS: [&str; 15] = [
     "select",
     "insert",
     "update",
@@ -22,6 +22,8 @@ const RIGHTS: [&str; 13] = [
     "temporary",
     "temp",
     "execute",
+    "set",
+    "alter",
 ];
 
 impl Parser<'_> {
@@ -102,6 +104,9 @@ impl Parser<'_> {
             }
         } else {
             rights = self.comma_separated(|p| {
+                if p.eat_words(&["alter", "system"])? {
+                    return Ok(("ALTER SYSTEM".to_owned(), Vec::new()));
+                }
                 let name = p.label()?.name.to_ascii_uppercase();
                 let columns = if p.is("(") { p.parenthesized(Parser::ident)? } else { Vec::new() };
                 Ok((name, columns))

@@ -369,3 +369,17 @@ fn nextval_in_an_insert_uses_current_memberships() {
         }
     });
 }
+
+#[test]
+fn privileges_on_parameters_are_reported_as_unsupported() {
+    with_nodes(1, |_, [near, _far]| async move {
+        let mut admin = Client::new(&near, 1);
+        for sql in [
+            "GRANT SET ON PARAMETER work_mem TO PUBLIC",
+            "GRANT ALTER SYSTEM ON PARAMETER work_mem TO PUBLIC",
+            "REVOKE SET, ALTER SYSTEM ON PARAMETER work_mem FROM PUBLIC",
+        ] {
+            assert_eq!(admin.run(sql).await.expect_err(sql).state(), SqlState::FEATURE_NOT_SUPPORTED);
+        }
+    });
+}
