@@ -8,7 +8,7 @@
 //! commit at their last write, so that only the timestamp cache keeps them above what others have read.
 //!
 //! Of the validation of commits (R12) SQL on one node needs one part: what was read under a lock and
-//! is not written (SELECT … FOR UPDATE) is confirmed, and thereby recorded as read, before the lock
+//! is not written (a DELETE of no row) is confirmed, and thereby recorded as read, before the lock
 //! goes. Without it whoever takes the lock next may write at a snapshot below the commit. The other
 //! part, that what is written still has the version seen, is redundant here: SQL locks every key
 //! that it has read before it writes it, and no lease moves the lock table. The transaction layer's
@@ -175,9 +175,18 @@ impl Client {
     /// a rival's write begin first and wait for the read's lock, so that only the record of the read
     /// keeps the rival from committing below this transaction.
     async fn read_then_write(&mut self, events: &mut Vec<Event>) -> Result<()> {
-        let (id, lock) = (self.rng.below(2), ["", " FOR UPDATE"][self.rng.below(2) as usize]);
-        let rows = self.sql(&format!("SELECT v FROM t WHERE id = {id}{lock}")).await?.rows;
+        // A DELETE that finds no row has read it under the lock alone. SELECT FOR UPDATE also scans
+        // the row, so the refresh at commit records that read anyway.
+        let (id, deletes) = (self.rng.below(2), self.rng.below(2) == 0);
+        let sql = match deletes {
+            true => format!("DELETE FROM t WHERE id = {id} RETURNING v"),
+            false => format!("SELECT v FROM t WHERE id = {id}"),
+        };
+        let rows = self.sql(&sql).await?.rows;
         events.push(read(id as Row, Predicate::Exists, rows.first().map(|row| row[0] as Version)));
+        if deletes && !rows.is_empty() {
+            events.push(Event::Write { row: id as Row, contents: None });
+        }
         self.runtime.sleep(Duration::from_micros(self.rng.below(1_000))).await;
         let (id, version) = (1 - id, 1 + self.log.versions.fetch_add(1, Ordering::SeqCst));
         let insert = format!("INSERT INTO t VALUES ({id}, 0, 0, {version})");
