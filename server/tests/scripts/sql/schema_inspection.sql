@@ -65,3 +65,4 @@ FROM pg_type y WHERE typname IN ('t', 'pg_enum', 'int4') ORDER BY 1;
 CREATE VIEW true_types AS SELECT information_schema._pg_truetypid(a, y), information_schema._pg_truetypmod(a, y::pg_type)
 FROM pg_attribute a JOIN pg_type y ON y.oid = atttypid WHERE attrelid = 't'::regclass AND attname = 'b';
 TABLE true_types;
+COMMENT ON EXTENSION plpgsql IS 'PL/pgSQL procedural language';
