@@ -13,8 +13,8 @@ use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
 use cairn_kv::{Timestamp, local_keys, mvcc, version};
 use cairn_raft::log_reader::{self, ReplicaInfo};
 use cairn_raft::{RangeId, StoreError, debug as log_debug};
+use cairn_sql::check::check_tables;
 use cairn_sql::inspect::objects::Objects;
-use cairn_sql::storage::check::check_tables;
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, text_of};
 use cairn_txn::leaseholder::record::TxnRecord;
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use cairn_txn::{CONCURRENT_UPDATE, Cycle};
+use cairn_txn_types::{CONCURRENT_UPDATE, Cycle};
 
 /// A SQLSTATE: five characters (PostgreSQL appendix A).
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -375,9 +375,9 @@ impl fmt::Display for SqlError {
 
 impl std::error::Error for SqlError {}
 
-impl From<cairn_txn::TxnError> for SqlError {
-    fn from(error: cairn_txn::TxnError) -> SqlError {
-        use cairn_txn::TxnError as E;
+impl From<cairn_txn_types::TxnError> for SqlError {
+    fn from(error: cairn_txn_types::TxnError) -> SqlError {
+        use cairn_txn_types::TxnError as E;
         let message = error.to_string();
         match error {
             E::Retry { key, other_session: session, .. } => {

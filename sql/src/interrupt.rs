@@ -29,6 +29,13 @@ pub const TICK: Duration = Duration::from_millis(50);
 /// Returns the error with which the work on a thread must stop, if any. Must reach no checkpoint.
 pub type Source = Box<dyn FnMut() -> Result<()>>;
 
+/// A cancellation check that the caller passes to a long computation, such as a regular expression
+/// search. Unlike [`checkpoint`], it also works outside of [`catch`].
+pub trait CancelCheck {
+    /// Fails if the computation must stop.
+    fn check_cancel(&self) -> Result<()>;
+}
+
 /// Has a cache line to itself, because every checkpoint reads it.
 #[repr(align(128))]
 struct Epoch(AtomicU64);

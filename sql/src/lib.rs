@@ -9,6 +9,7 @@ pub mod ast;
 pub mod batch;
 pub mod bind;
 pub mod catalog;
+pub mod check;
 pub mod copy;
 pub mod ddl;
 pub mod error;
@@ -27,6 +28,7 @@ pub mod role;
 pub mod session;
 pub mod statistics;
 pub mod storage;
+pub mod system;
 pub mod types;
 
 pub use error::{Result, SqlError, SqlState};

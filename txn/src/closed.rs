@@ -13,10 +13,6 @@ use crate::{CancelToken, TxnError};
 /// How often a timestamp is closed.
 const CLOSE_EVERY: Duration = Duration::from_secs(1);
 
-/// How far in the past every replica can be read, as a rule, by the default lag: that, the pause between two
-/// closed timestamps, and a second in which the word of it comes and is applied.
-pub const FOLLOWER_READ_LAG: Duration = Duration::from_millis(4_800);
-
 /// The background task of a leaseholder: closes timestamps `lag` microseconds behind now, while there are other
 /// replicas. It ends with the tenure.
 pub async fn keep_closing(leaseholder: Weak<Leaseholder>, lag: u64) {

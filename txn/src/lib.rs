@@ -13,30 +13,26 @@ pub mod closed;
 mod crews;
 pub mod db;
 mod errands;
-pub mod error;
 pub mod garbage;
 pub mod gateway;
 pub mod leaseholder;
 mod merge;
 pub mod sequence;
 mod sizing;
-pub mod strength;
 mod survey;
 pub mod txn;
 pub mod wire;
 
-pub use closed::FOLLOWER_READ_LAG;
+pub use cairn_txn_types::{
+    CONCURRENT_UPDATE, Cycle, FOLLOWER_READ_LAG, LockEntry, LockStrength, TxnError, strength,
+};
 pub use db::{Db, DbConfig, Faults};
-pub use error::{Cycle, TxnError};
 pub use gateway::progress::Progress;
 pub use gateway::remote::LOCK_CHECK_INTERVAL;
 pub use gateway::rest::Rest;
 pub use gateway::span_reader::SpanReader;
 pub use gateway::turns::Habit;
 pub use leaseholder::admit::unless_canceled;
-pub use leaseholder::commit::CONCURRENT_UPDATE;
-pub use leaseholder::lock_table::LockEntry;
 pub use leaseholder::watched::Watch;
 pub use sizing::Sizing;
-pub use strength::LockStrength;
 pub use txn::{Around, CancelToken, Isolation, Savepoint, Scan, Txn, TxnOptions, Value, View};

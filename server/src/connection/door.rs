@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use cairn_sql::session::ConnectionInfo;
+use cairn_sql::expr::ConnectionInfo;
 use cairn_sql::types::network::Inet;
 use cairn_sql::{Result, SqlError, SqlState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use cairn_sql::session::Encryption;
+use cairn_sql::expr::Encryption;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, CommonState, Connection, ProtocolVersion, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

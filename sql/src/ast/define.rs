@@ -1,7 +1,6 @@
 //! Aggregates, operators and casts.
 
 use super::{Ident, ObjectName, OperatorName, RoleName, RoutineArg, RoutineName, TypeName};
-use crate::func::CastContext;
 
 /// `name = value` in a definition.
 #[derive(Clone, Debug, PartialEq)]
@@ -131,4 +130,15 @@ pub struct DropCast {
     pub if_exists: bool,
     /// CASCADE.
     pub cascade: bool,
+}
+
+/// The least explicit context in which a cast applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CastContext {
+    /// Anywhere.
+    Implicit,
+    /// When storing into a column, and explicitly.
+    Assignment,
+    /// Only where written.
+    Explicit,
 }

@@ -1,7 +1,6 @@
 //! Event triggers.
 
-use super::{Ident, ObjectName, RoleName};
-use crate::catalog::TriggerState;
+use super::{Ident, ObjectName, RoleName, TriggerState};
 
 /// CREATE, ALTER and DROP EVENT TRIGGER.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,4 +31,29 @@ pub enum EventTriggerChange {
     Switch(TriggerState),
     RenameTo(Ident),
     OwnerTo(RoleName),
+}
+
+/// What event triggers run for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandEvent {
+    /// A schema change begins.
+    Start,
+    /// It is done.
+    End,
+    /// It has dropped something.
+    Drop,
+}
+
+impl CommandEvent {
+    /// All of them.
+    pub const ALL: [CommandEvent; 3] = [CommandEvent::Start, CommandEvent::End, CommandEvent::Drop];
+
+    /// As CREATE EVENT TRIGGER has it.
+    pub fn name(self) -> &'static str {
+        match self {
+            CommandEvent::Start => "ddl_command_start",
+            CommandEvent::End => "ddl_command_end",
+            CommandEvent::Drop => "sql_drop",
+        }
+    }
 }

@@ -1,8 +1,6 @@
 //! Functions, procedures and triggers.
 
 use super::{Expr, Ident, ObjectName, RoleName, TypeName};
-use crate::catalog::routine::ArgMode;
-use crate::catalog::trigger::{TriggerState, TriggerTiming};
 
 /// CREATE FUNCTION or PROCEDURE.
 #[derive(Clone, Debug, PartialEq)]
@@ -229,4 +227,89 @@ pub struct SwitchTriggers {
     pub which: TriggerSelection,
     /// Their state from now on.
     pub state: TriggerState,
+}
+
+/// Which way an argument goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum ArgMode {
+    In,
+    Out,
+    InOut,
+    Variadic,
+    /// A column of RETURNS TABLE.
+    Table,
+}
+
+impl ArgMode {
+    /// As `pg_proc` has it.
+    pub fn letter(self) -> u8 {
+        match self {
+            ArgMode::In => b'i',
+            ArgMode::Out => b'o',
+            ArgMode::InOut => b'b',
+            ArgMode::Variadic => b'v',
+            ArgMode::Table => b't',
+        }
+    }
+
+    /// Whether callers give it.
+    pub fn goes_in(self) -> bool {
+        matches!(self, ArgMode::In | ArgMode::InOut | ArgMode::Variadic)
+    }
+
+    /// Whether it is part of the result.
+    pub fn comes_out(self) -> bool {
+        matches!(self, ArgMode::Out | ArgMode::InOut | ArgMode::Table)
+    }
+}
+
+/// When a trigger runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum TriggerTiming {
+    Before,
+    After,
+    InsteadOf,
+}
+
+/// Whether a trigger runs, by what `session_replication_role` is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum TriggerState {
+    /// Unless it is `replica`.
+    Enabled,
+    Disabled,
+    /// ENABLE REPLICA: if it is `replica`.
+    Replica,
+    /// ENABLE ALWAYS.
+    Always,
+}
+
+impl TriggerState {
+    /// As `pg_trigger.tgenabled` has it.
+    pub fn letter(self) -> u8 {
+        match self {
+            TriggerState::Enabled => b'O',
+            TriggerState::Disabled => b'D',
+            TriggerState::Replica => b'R',
+            TriggerState::Always => b'A',
+        }
+    }
+
+    /// The state of a letter.
+    pub fn of_letter(letter: u8) -> Option<TriggerState> {
+        use TriggerState::{Always, Disabled, Enabled, Replica};
+        [Enabled, Disabled, Replica, Always].into_iter().find(|state| state.letter() == letter)
+    }
+
+    /// Whether it runs in a session whose role is `replica`, or another one.
+    pub fn runs(self, is_replica: bool) -> bool {
+        match self {
+            TriggerState::Enabled => !is_replica,
+            TriggerState::Disabled => false,
+            TriggerState::Replica => is_replica,
+            TriggerState::Always => true,
+        }
+    }
 }

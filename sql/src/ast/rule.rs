@@ -1,7 +1,6 @@
 //! CREATE RULE.
 
 use super::{Ident, ObjectName};
-use crate::catalog::RuleEvent;
 
 /// CREATE RULE.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,4 +43,38 @@ pub struct DropRule {
     pub table: ObjectName,
     /// IF EXISTS.
     pub if_exists: bool,
+}
+
+/// What rules are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum RuleEvent {
+    Update,
+    Insert,
+    Delete,
+}
+
+impl RuleEvent {
+    /// As `pg_rewrite.ev_type` has it.
+    pub fn letter(self) -> u8 {
+        match self {
+            RuleEvent::Update => b'2',
+            RuleEvent::Insert => b'3',
+            RuleEvent::Delete => b'4',
+        }
+    }
+
+    /// The event of a letter.
+    pub fn of_letter(letter: u8) -> Option<RuleEvent> {
+        [RuleEvent::Update, RuleEvent::Insert, RuleEvent::Delete].into_iter().find(|e| e.letter() == letter)
+    }
+
+    /// The word for it.
+    pub fn word(self) -> &'static str {
+        match self {
+            RuleEvent::Update => "UPDATE",
+            RuleEvent::Insert => "INSERT",
+            RuleEvent::Delete => "DELETE",
+        }
+    }
 }

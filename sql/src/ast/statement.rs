@@ -1,6 +1,6 @@
 //! Statements.
 
-use cairn_txn::LockStrength;
+use cairn_txn_types::LockStrength;
 
 use super::{
     Alias, AlterDatabase, AlterExtension, AlterLargeObject, AlterOperator, AlterPolicy, AlterRoutine,
@@ -11,7 +11,6 @@ use super::{
     GrantRights, Ident, ObjectName, OrderItem, Owned, PartitionBy, Query, RenameMember, RoleName,
     RoleStatement, RowSecurity, SelectItem, SwitchTriggers, TableRef, TypeName,
 };
-use crate::catalog::Conflict;
 
 /// A statement.
 #[derive(Clone, Debug, PartialEq)]
@@ -1156,4 +1155,34 @@ pub struct LockTable {
     pub strength: LockStrength,
     /// NOWAIT.
     pub nowait: bool,
+}
+
+/// When values of two rows stand in each other's way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Conflict {
+    Equal,
+    Different,
+    Overlapping,
+    Adjacent,
+}
+
+impl Conflict {
+    /// The operator that says it.
+    pub fn symbol(self) -> &'static str {
+        match self {
+            Conflict::Equal => "=",
+            Conflict::Different => "<>",
+            Conflict::Overlapping => "&&",
+            Conflict::Adjacent => "-|-",
+        }
+    }
+
+    /// What an operator says.
+    pub fn of_symbol(symbol: &str) -> Option<Conflict> {
+        let all = [Conflict::Equal, Conflict::Different, Conflict::Overlapping, Conflict::Adjacent];
+        all.into_iter().find(|conflict| {
+            conflict.symbol() == symbol || (*conflict, symbol) == (Conflict::Different, "!=")
+        })
+    }
 }

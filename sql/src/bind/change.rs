@@ -13,13 +13,14 @@ use super::system_column::{TABLE_OID, new_xmax, new_xmin, place, renew_xmin, tab
 use super::target::{Target, Verb};
 use super::with::share;
 use crate::ast::{
-    self, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Overriding, QueryBody, SelectItem, Update,
+    self, CastContext, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Overriding, PolicyCommand,
+    QueryBody, SelectItem, Update,
 };
 use crate::catalog::privilege::Rights;
-use crate::catalog::{ColumnDesc, Identity, NamedMember, PolicyCommand, TableDesc};
+use crate::catalog::{ColumnDesc, Identity, NamedMember, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{CastContext, IDENTITY_NEXTVAL};
+use crate::func::IDENTITY_NEXTVAL;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{Assignment, JoinKind, OnConflict};
 use crate::plan::{Moment, OutputColumn};

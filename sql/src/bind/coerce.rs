@@ -3,12 +3,13 @@
 use super::Binder;
 use super::casts::Casts;
 use super::open::{concrete, element_of, is_over_ranges, is_wider, polymorphic_ok, result_type};
+use crate::ast::CastContext;
 use crate::catalog::absent;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::{EvalContext, Scalar};
 use crate::func::{
-    Body, Builtin, CastContext, CastMethod, NAMED_ROW, ROW, Volatility, cast, goes_by_result,
-    length_coercion, lookup_operator,
+    Body, Builtin, CastMethod, NAMED_ROW, ROW, Volatility, cast, goes_by_result, length_coercion,
+    lookup_operator,
 };
 use crate::types::{Category, Datum, Repr, Type, TypeKind, modifier, parse_text};
 

@@ -4,13 +4,13 @@ use super::Binder;
 use super::coerce::choose;
 use super::open::{concrete, element_of};
 use super::scope::{Clause, Level, Scope};
-use crate::ast::ObjectName;
+use crate::ast::{CastContext, ObjectName};
 use crate::catalog::privilege::Rights;
 use crate::catalog::routine::is_open;
 use crate::catalog::{FunctionRef, Oid};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{CastContext, CastMethod, cast, lookup_function};
+use crate::func::{CastMethod, cast, lookup_function};
 use crate::types::{Type, TypeKind};
 
 /// Such a function.

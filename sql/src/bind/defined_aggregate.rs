@@ -7,13 +7,12 @@ use super::coerce::NOWHERE;
 use super::function::Chosen;
 use super::open::{Open, element_of};
 use super::routine::Fit;
-use crate::ast::FunctionCall;
+use crate::ast::{CastContext, FunctionCall};
 use crate::catalog::aggregate::{AggregateDesc, Transition};
 use crate::catalog::privilege::Rights;
 use crate::catalog::{FunctionRef, TableDesc};
 use crate::error::Result;
 use crate::expr::Scalar;
-use crate::func::CastContext;
 use crate::plan::aggregate::{AggregateFunction, Course, DefinedAggregate};
 use crate::types::{Datum, Type, TypeKind, parse_text};
 

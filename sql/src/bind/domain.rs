@@ -7,11 +7,14 @@ use super::coerce::NOWHERE;
 use super::scope::{Clause, Level, Relation, Scope, ScopeColumn};
 use super::shared::Shared;
 use crate::ast::{self, Expr, Ident};
+use crate::catalog::session::CatalogSession;
 use crate::catalog::{CatalogReader, Oid};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::{EvalContext, Program, Scalar};
-use crate::func::{BELONGS, ELEMENTS_BELONG};
+use crate::func::args::oid;
+use crate::func::{BELONGS, Body, Builtin};
 use crate::plan::{PlanSettings, print, with_stack};
+use crate::types::builtin::{AnyElement, Oid};
 use crate::types::domain::{Domain, DomainCheck, split};
 use crate::types::{Datum, Type, TypeKind};
 
@@ -241,4 +244,18 @@ fn put(condition: &mut Scalar, value: &Scalar) {
         }
         other => other.children_mut().into_iter().for_each(|child| put(child, value)),
     }
+}
+
+/// Gives an array back if its elements belong to a domain: the array, and the OID of its type.
+static ELEMENTS_BELONG: Builtin =
+    Builtin::new("elements_belong", &[AnyElement, Oid], AnyElement, Body::Context(check_elements)).stable();
+
+fn check_elements(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    // Conditions may ask for the time, the role or a setting.
+    let catalog = c.session.catalog().and_then(|source| source.reader()).filter(|_| c.text.names.is_some());
+    let catalog = catalog.ok_or_else(|| SqlError::unsupported("an array of a domain here"))?;
+    if let Datum::Array(array) = &args[0] {
+        check_domain(&catalog, c, split(oid(&args[1])).0, &array.items)?;
+    }
+    Ok(args[0].clone())
 }

@@ -5,10 +5,10 @@ use super::open::array_of;
 use super::scope::{Clause, Level, Scope};
 use super::shared::Shared;
 use super::subquery::check_width;
-use crate::ast::{self, Expr, ExprKind, LikeKind, Literal};
+use crate::ast::{self, CastContext, Expr, ExprKind, LikeKind, Literal};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{CastContext, Comparison, ROW_IS_NOT_NULL, ROW_IS_NULL, comparison_operator};
+use crate::func::{Comparison, ROW_IS_NOT_NULL, ROW_IS_NULL, comparison_operator};
 use crate::interrupt;
 use crate::plan::logical::{Op, Subquery};
 use crate::types::name::TYPES_BY_OID;
@@ -780,7 +780,7 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// An expression from the text that the catalog holds ([`crate::plan::deparse`]).
+    /// An expression from the text that the catalog holds ([`crate::expr::deparse`]).
     pub(super) fn stored_expression(&mut self, text: &str, clause: &'static str) -> Result<Scalar> {
         let expr = crate::parse::parse_expression(text)?;
         self.stored(|binder| binder.lone_expr(&expr, clause))

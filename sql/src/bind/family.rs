@@ -1,15 +1,15 @@
-//! Tables with all that inherit from them, and partitioned tables: see [`crate::plan::family`].
+//! Tables with all that inherit from them, and partitioned tables: see [`crate::catalog::family`].
 
 use std::sync::Arc;
 
 use super::Binder;
 use super::scope::{Relation, relation_of};
 use super::system_column::{column_of_xmin, place, xmin};
+use crate::catalog::family::{Bounded, Family, Member, Part, Partitions, TABLE_OID};
 use crate::catalog::{IndexColumn, Oid, PartitionBound, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::plan::OutputColumn;
-use crate::plan::family::{Bounded, Family, Member, Part, Partitions, TABLE_OID};
 use crate::plan::logical::{Op, Plan};
 use crate::types::{Type, TypeKind};
 

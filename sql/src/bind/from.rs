@@ -9,14 +9,16 @@ use super::rule::CHANGED;
 use super::scope::{APPLIED, Applied, Clause, Level, Relation, Scope, ScopeColumn, relation_of};
 use super::system_column::{TABLE_OID, column_of_xmin, place, table_oid, xmin};
 use super::{Binder, Placed};
-use crate::ast::{Alias, Expr, Ident, JoinClause, JoinCondition, JoinType, ObjectName, TableRef};
+use crate::ast::{
+    Alias, CastContext, Expr, Ident, JoinClause, JoinCondition, JoinType, ObjectName, PolicyCommand, TableRef,
+};
 use crate::catalog::cache::RELATIONS_BY_OID;
 use crate::catalog::privilege::Rights;
 use crate::catalog::system::{SystemView, described};
-use crate::catalog::{ColumnDesc, Oid, PolicyCommand, RelationKind, TableDesc, ViewDesc};
+use crate::catalog::{ColumnDesc, Oid, RelationKind, TableDesc, ViewDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{CastContext, SAMPLE, quote_literal};
+use crate::func::{SAMPLE, quote_literal};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan, ROW_MARKER};
 use crate::plan::physical::JoinKind;

@@ -6,13 +6,13 @@ use super::document::objects_of;
 use super::open::{concrete, element_of, result_type};
 use super::routine::Fit;
 use super::scope::{AGGREGATED, Clause};
-use crate::ast::FunctionCall;
+use crate::ast::{CastContext, FunctionCall};
 use crate::catalog::absent;
 use crate::catalog::extension::has_function;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::{
-    Aggregate, Builtin, CastContext, SPREAD, TableFunction, all_functions, lookup_aggregate, lookup_function,
+    Aggregate, Builtin, SPREAD, TableFunction, all_functions, lookup_aggregate, lookup_function,
     lookup_table_function, lookup_window_function, parameters,
 };
 use crate::plan::aggregate::AggregateFunction;

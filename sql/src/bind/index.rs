@@ -5,11 +5,11 @@ use super::row_expression::{INVALID_DEFINITION, Purpose, own_name};
 use super::select::figure_name;
 use super::system_column::SYSTEM_COLUMNS;
 use super::utility::{check_key_type, check_operator_class, default_class};
-use crate::ast::{CreateIndex, ExclusionConstraint, Expr, ExprKind, Ident, IndexItem, Literal};
+use crate::ast::{Conflict, CreateIndex, ExclusionConstraint, Expr, ExprKind, Ident, IndexItem, Literal};
 use crate::catalog::storage_option::{Storage, checked};
 use crate::catalog::{
-    ColumnDesc, Conflict, GIST_TERMS, IndexColumn, IndexDesc, IndexKey, IndexMethod, LateKey, RowExpression,
-    TableDesc,
+    ColumnDesc, GIST_TERMS, IndexColumn, IndexDesc, IndexKey, IndexMethod, LateKey, RowExpression, TableDesc,
+    conflict_operator,
 };
 use crate::error::{Result, SqlError, SqlState};
 use crate::optimize::implies;
@@ -79,7 +79,7 @@ impl Binder<'_> {
             return Err(SqlError::unsupported(feature));
         }
         let (symbol, shown) = (part.conflict.symbol(), self.shown(ty.kind));
-        if part.conflict.operator(ty.kind).is_none() {
+        if conflict_operator(part.conflict, ty.kind).is_none() {
             let message = format!("operator does not exist: {shown} {symbol} {shown}");
             let hint = "No operator matches the given name and argument types. You might need to add explicit type casts.";
             return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message).hint(hint));

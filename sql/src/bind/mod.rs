@@ -76,10 +76,10 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use crate::ast::{Locking, ObjectName, TypeName};
+use crate::catalog::family::Family;
 use crate::catalog::{CatalogReader, Oid, TableDesc, absent};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::plan::family::Family;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::needs::Needs;
 use crate::plan::physical::SortKey;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use super::Binder;
 use super::open::{Open, concrete};
 use crate::ast::{
-    CreateRoutine, ObjectName, ReturnType, RoutineArg, RoutineBody, RoutineKind, RoutineName, RoutineType,
+    ArgMode, CastContext, CreateRoutine, ObjectName, ReturnType, RoutineArg, RoutineBody, RoutineKind,
+    RoutineName, RoutineType,
 };
-use crate::catalog::routine::{ArgDesc, ArgMode, Language, ResultDesc, is_open};
+use crate::catalog::routine::{ArgDesc, CalledRoutine, Language, ResultDesc, is_open};
 use crate::catalog::system::SystemView;
 use crate::catalog::{Catalog, CatalogReader, Families, Oid, RelationKind, RoutineDesc, TableDesc};
 use crate::expr::Called;
-use crate::func::{CastContext, Volatility, cast};
+use crate::func::{Volatility, cast};
 use crate::parse;
 use crate::plan::{NewRoutine, PlanSettings, Planned, plan};
 use crate::plpgsql::{Code, Declared, compile_called, event_variables, trigger_variables};
@@ -383,7 +384,8 @@ impl Binder<'_> {
 
     /// Plans the statements of a function in SQL, and looks at what the last one returns.
     fn check_statements(&self, code: &Code, called: &Called, schema: Option<&str>) -> Result<()> {
-        let catalog = WithRoutine { catalog: self.catalog, schema, routine: &called.desc };
+        let desc = called.shared_descriptor();
+        let catalog = WithRoutine { catalog: self.catalog, schema, routine: &desc };
         let variables =
             Arc::new(code.variables(0, |slot| (code.slots[slot].ty, code.slots[slot].fields.clone())));
         let settings = PlanSettings {

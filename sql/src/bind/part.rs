@@ -4,12 +4,12 @@ use super::Binder;
 use super::coerce::NOWHERE;
 use super::scope::{Clause, Level, Scope};
 use super::shared::Shared;
-use crate::ast::{Expr, ExprKind, Ident};
+use crate::ast::{CastContext, Expr, ExprKind, Ident};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::func::{
-    ASSIGN, ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_ITEM, ASSIGN_SLICE, ASSIGN_TEXT, CastContext, FIELD, ITEM,
-    SUBSCRIPT, lookup_function,
+    ASSIGN, ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_ITEM, ASSIGN_SLICE, ASSIGN_TEXT, FIELD, ITEM, SUBSCRIPT,
+    lookup_function,
 };
 use crate::types::array::check_dimensions;
 use crate::types::{Datum, Type, TypeKind, builtin};

@@ -7,15 +7,14 @@ use super::row_expression::Purpose;
 use super::select::figure_name;
 use super::system_column::SYSTEM_COLUMNS;
 use super::utility::contains_column;
-use crate::ast::{Expr, ExprKind, ForValues, IndexItem, PartitionBy, PartitionValues};
+use crate::ast::{CastContext, Expr, ExprKind, ForValues, IndexItem, PartitionBy, PartitionValues};
 use crate::catalog::system::definition::part_of_key;
 use crate::catalog::{
     BoundValue, Edge, IndexColumn, IndexKey, IndexMethod, PartitionBound, PartitionKey, Strategy, TableDesc,
 };
 use crate::error::{Result, SqlError, SqlState};
+use crate::expr::readable::readable;
 use crate::expr::{EvalContext, Program};
-use crate::func::CastContext;
-use crate::plan::readable::readable;
 use crate::types::order::is_equal;
 use crate::types::partition_hash::has_hash;
 

@@ -5,15 +5,11 @@ use std::sync::Arc;
 
 use super::Binder;
 use super::coerce::NOWHERE;
-use crate::ast::{Delete, ObjectName};
+use crate::ast::{CastContext, Delete, ObjectName, RuleEvent, TriggerTiming};
 use crate::catalog::cache::RELATIONS_BY_OID;
-use crate::catalog::trigger::TriggerTiming;
-use crate::catalog::{
-    ColumnDesc, ForeignKeyDesc, ReferentialAction, RowExpression, RuleEvent, TableDesc, TriggerDesc,
-};
+use crate::catalog::{ColumnDesc, ForeignKeyDesc, ReferentialAction, RowExpression, TableDesc, TriggerDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::CastContext;
 use crate::optimize::optimize;
 use crate::parse::{parse_expression, quote_identifier};
 use crate::plan::logical::Op;

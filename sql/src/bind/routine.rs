@@ -6,14 +6,14 @@ use super::Binder;
 use super::coerce::{NOWHERE, choose, signature};
 use super::open::{Open, array_of, concrete, element_of, result_type};
 use super::scope::{APPLIED, AppliedBy, Clause, Level, Scope};
-use crate::ast::{Expr, FunctionCall, Ident, ObjectName, TypeName};
+use crate::ast::{ArgMode, CastContext, Expr, FunctionCall, Ident, ObjectName, TypeName};
 use crate::catalog::extension::has_function;
 use crate::catalog::privilege::Rights;
-use crate::catalog::routine::{ArgDesc, ArgMode, Language, is_open};
+use crate::catalog::routine::{ArgDesc, CalledRoutine, Language, is_open};
 use crate::catalog::{Oid, RoutineDesc, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::{Called, Scalar};
-use crate::func::{CastContext, FIELD, Volatility, lookup_function, reads_clock};
+use crate::func::{FIELD, Volatility, lookup_function, reads_clock};
 use crate::plan::physical::RowSource;
 use crate::plan::{OutputColumn, PlanSettings, Variables};
 use crate::plpgsql::computed::Body;
@@ -288,10 +288,10 @@ impl Binder<'_> {
     /// A call in an expression.
     pub(super) fn routine_in_expression(&mut self, call: RoutineCall, position: usize) -> Result<Scalar> {
         let RoutineCall { called, args } = call;
-        let (name, ty) = (called.desc.name.clone(), called.result);
+        let (name, ty) = (called.desc.name().to_owned(), called.result);
         let routine = called.routine();
         if routine.is_procedure {
-            let message = format!("{} is a procedure", self.signature_of(&called.desc));
+            let message = format!("{} is a procedure", self.signature_of(called.descriptor()));
             let hint = "To call a procedure, use CALL.";
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint).at(position));
         }
@@ -349,7 +349,7 @@ impl Binder<'_> {
             && routine.outputs().next().is_none()
             && !called.returns_row()
             && called.result.kind != TypeKind::Void;
-        let name = routine_by_oid(called.desc.id);
+        let name = routine_by_oid(called.desc.id());
         let keeps = |table: &TableDesc| table.row_expressions().any(|kept| kept.text.contains(&name));
         let is_kept = || {
             let relations = self.levels.last().into_iter().flat_map(|level| &level.scope.relations);
@@ -508,7 +508,7 @@ impl Binder<'_> {
             if found.called.routine().is_procedure {
                 return Ok((found.called, found.args));
             }
-            let message = format!("{} is not a procedure", self.signature_of(&found.called.desc));
+            let message = format!("{} is not a procedure", self.signature_of(found.called.descriptor()));
             let hint = "To call a function, use SELECT.";
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint).at(position));
         }

@@ -14,10 +14,10 @@ use super::select::project_items;
 use super::sql_body::check_round_trip;
 use super::{Binder, view};
 use crate::ast::{
-    Alias, CreateRule, Delete, Distinct, Expr, ExprKind, Ident, Insert, ObjectName, Query, QueryBody, Select,
-    SelectItem, Statement, TableRef, Update,
+    Alias, CreateRule, Delete, Distinct, Expr, ExprKind, Ident, Insert, ObjectName, Query, QueryBody,
+    RuleEvent, Select, SelectItem, Statement, TableRef, Update,
 };
-use crate::catalog::{Oid, RuleDesc, RuleEvent, TableDesc, ViewDesc};
+use crate::catalog::{Oid, RuleDesc, TableDesc, ViewDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::parse::{parse_expression, parse_one};

@@ -4,10 +4,10 @@
 //! has them, too, though `*` does not show them there.
 
 use super::Binder;
-use crate::ast::{self, Expr, ExprKind, Ident, QueryBody, SelectItem, TableRef};
+use crate::ast::{self, CastContext, Expr, ExprKind, Ident, QueryBody, SelectItem, TableRef};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{CastContext, ROW};
+use crate::func::ROW;
 use crate::plan::OutputColumn;
 use crate::plan::logical::Plan;
 use crate::types::{Datum, Field, Type, TypeKind};

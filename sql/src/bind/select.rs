@@ -6,13 +6,13 @@ use super::scope::{AGGREGATED, APPLIED, Applied, AppliedBy, Clause, Level, Scope
 use super::with::{Defined, share};
 use super::{Binder, locking, window};
 use crate::ast::{
-    Distinct, Expr, ExprKind, GroupItem, Ident, Literal, LockWait, Locking, OrderItem, Query, QueryBody,
-    Select, SelectItem, SetLink, SetOperator,
+    CastContext, Distinct, Expr, ExprKind, GroupItem, Ident, Literal, LockWait, Locking, OrderItem, Query,
+    QueryBody, Select, SelectItem, SetLink, SetOperator,
 };
 use crate::catalog::privilege::Rights;
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{CastContext, SEARCH_ORDER};
+use crate::func::SEARCH_ORDER;
 use crate::interrupt;
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan};

@@ -8,10 +8,10 @@ use super::function::with_shape;
 use super::open::{concrete, element_of};
 use super::scope::{Applied, AppliedBy, Clause, Level, Relation, Scope, ScopeColumn, relation_of};
 use super::{Binder, Placed};
-use crate::ast::{Alias, FunctionCall, TypeName};
+use crate::ast::{Alias, CastContext, FunctionCall, TypeName};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::{Called, Scalar};
-use crate::func::{Builtin, CastContext, ROW, lookup_table_function};
+use crate::func::{Builtin, ROW, lookup_table_function};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan, Subquery};
 use crate::plan::physical::{JoinKind, RowSource};
@@ -362,7 +362,7 @@ fn is_same(a: &RowSource, b: &RowSource) -> bool {
             std::ptr::eq(*f, *g) && a.iter().zip(b).all(same)
         }
         (RowSource::Routine { called: f, args: a, .. }, RowSource::Routine { called: g, args: b, .. }) => {
-            f.desc.id == g.desc.id && a.iter().zip(b).all(same)
+            f.desc.id() == g.desc.id() && a.iter().zip(b).all(same)
         }
         _ => false,
     }

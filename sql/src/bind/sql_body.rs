@@ -10,6 +10,7 @@ use super::{Binder, Notes};
 use crate::ast::Statement;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::dependency::referenced;
+use crate::catalog::routine::CalledRoutine;
 use crate::catalog::{Bindings, Oid, TableDesc};
 use crate::expr::Called;
 use crate::parse;
@@ -59,8 +60,8 @@ impl Binder<'_> {
         if let Some(bindings) = routine.bindings.clone() {
             return Ok(Some(BoundBody { text: text.clone(), bindings, versions: Vec::new() }));
         }
-        let body = self.in_owner_namespace(&called.desc, |binder| binder.bind_body(called, text))?;
-        self.check_permanent(&called.desc, &body.text)?;
+        let body = self.in_owner_namespace(called.descriptor(), |binder| binder.bind_body(called, text))?;
+        self.check_permanent(called.descriptor(), &body.text)?;
         Ok(Some(body))
     }
 

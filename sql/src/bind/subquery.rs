@@ -3,10 +3,10 @@
 use super::Binder;
 use super::expr::negate;
 use super::scope::{AGGREGATED, APPLIED, Applied, AppliedBy};
-use crate::ast::{self, Expr, ExprKind};
+use crate::ast::{self, CastContext, Expr, ExprKind};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{CastContext, ROW, ROWS_EQUAL};
+use crate::func::{ROW, ROWS_EQUAL};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan, Subquery};
 use crate::plan::physical::Branch;

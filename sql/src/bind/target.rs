@@ -13,11 +13,10 @@ use super::select::Item;
 use super::system_column::TABLE_OID;
 use super::view::unplaced;
 use super::{Binder, with};
-use crate::ast::{Distinct, Ident, ObjectName, Query, QueryBody, Select, TableRef};
-use crate::catalog::trigger::TriggerTiming;
-use crate::catalog::{
-    CheckOption, ColumnDesc, IndexDesc, Oid, PolicyCommand, RelationKind, TableDesc, TriggerDesc,
+use crate::ast::{
+    Distinct, Ident, ObjectName, PolicyCommand, Query, QueryBody, Select, TableRef, TriggerTiming,
 };
+use crate::catalog::{CheckOption, ColumnDesc, IndexDesc, Oid, RelationKind, TableDesc, TriggerDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
 use crate::parse::parse_query;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::Binder;
 use super::coerce::NOWHERE;
 use super::utility::check_key_type;
-use crate::ast::{Expr, ExprKind, Ident, TypeDefinition, TypeName};
+use crate::ast::{CastContext, Expr, ExprKind, Ident, TypeDefinition, TypeName};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::{CastContext, FIELD, MULTIRANGE, RANGE, ROW};
+use crate::func::{FIELD, MULTIRANGE, RANGE, ROW};
 use crate::types::range::{self, Multirange};
 use crate::types::{Category, Datum, Field, Repr, Type, TypeKind};
 

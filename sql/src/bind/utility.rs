@@ -11,14 +11,15 @@ use super::row_expression::{Purpose, own_name};
 use super::view::unplaced;
 use super::{Binder, serial_type};
 use crate::ast::{
-    self, ColumnDef, Constraint, CopySource, Expr, ExprKind, Ident, KeyConstraint, SequenceOptions, Statement,
+    self, CastContext, ColumnDef, Constraint, CopySource, Expr, ExprKind, Ident, KeyConstraint,
+    SequenceOptions, Statement,
 };
+use crate::catalog::routine::CalledRoutine;
 use crate::catalog::storage_option::{Storage, checked};
 use crate::catalog::system::operator_class;
 use crate::catalog::{ColumnDesc, GIST_TERMS, Identity, IndexMethod, Inherited, RelationKind, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;
-use crate::func::CastContext;
 use crate::notify::Message;
 use crate::parse::quote_identifier;
 use crate::plan::logical::Plan;

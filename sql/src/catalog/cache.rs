@@ -13,8 +13,8 @@ use super::system::{KeptViews, SystemView};
 use super::{
     CatalogReader, Oid, OperatorDesc, RelationKind, RoutineDesc, TableDesc, namespace, oids, system,
 };
+use crate::catalog::family::Family;
 use crate::parse::quote_identifier;
-use crate::plan::family::Family;
 use crate::role::Roles;
 use crate::types::TypeKind;
 

@@ -1,7 +1,7 @@
 //! Casts that users make. There is one at most from a type to another; they lie in no schema.
 
 use super::function_ref::FunctionRef;
-use crate::func::CastContext;
+use crate::ast::CastContext;
 use crate::types::TypeKind;
 
 /// What makes a descriptor one of a cast.

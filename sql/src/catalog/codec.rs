@@ -17,11 +17,12 @@ use prost::Message;
 use super::dependency::Part;
 use super::privilege::{FutureRights, Granted, Rights};
 use super::{
-    CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, Conflict, DatabaseDesc, DroppedColumn, ForeignKeyDesc,
-    Identity, IndexColumn, IndexDesc, IndexKey, IndexMethod, Inherited, LateKey, OnCommit, PartitionBound,
+    CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, DatabaseDesc, DroppedColumn, ForeignKeyDesc, Identity,
+    IndexColumn, IndexDesc, IndexKey, IndexMethod, Inherited, LateKey, OnCommit, PartitionBound,
     ReferentialAction, RelationKind, ReplicaIdentity, RowExpression, SequenceDesc, TableDesc, TableStats,
-    TriggerState, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
+    TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
 };
+use crate::ast::{Conflict, TriggerState};
 use crate::storage::value;
 use crate::types::domain::{Domain, DomainCheck, split};
 use crate::types::{Datum, Field, Label, Labels, Type, TypeKind};

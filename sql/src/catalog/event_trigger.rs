@@ -1,6 +1,7 @@
 //! Event triggers, which belong to their database and run with its schema changes.
 
-use super::{Oid, TriggerState};
+use super::Oid;
+use crate::ast::{CommandEvent, TriggerState};
 
 /// An event trigger.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,31 +20,6 @@ pub struct EventTriggerDesc {
     pub owner: Oid,
     /// Whether it runs.
     pub enabled: TriggerState,
-}
-
-/// What event triggers run for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommandEvent {
-    /// A schema change begins.
-    Start,
-    /// It is done.
-    End,
-    /// It has dropped something.
-    Drop,
-}
-
-impl CommandEvent {
-    /// All of them.
-    pub const ALL: [CommandEvent; 3] = [CommandEvent::Start, CommandEvent::End, CommandEvent::Drop];
-
-    /// As CREATE EVENT TRIGGER has it.
-    pub fn name(self) -> &'static str {
-        match self {
-            CommandEvent::Start => "ddl_command_start",
-            CommandEvent::End => "ddl_command_end",
-            CommandEvent::Drop => "sql_drop",
-        }
-    }
 }
 
 /// What can be created, altered and dropped where event triggers are told.

@@ -1,6 +1,7 @@
 //! Indexes: what their entries are made of.
 
 use super::{Oid, RowExpression, TableDesc};
+use crate::ast::Conflict;
 use crate::func::{Builtin, Comparison, comparison_operator, operator_between};
 use crate::types::{Type, TypeKind};
 
@@ -68,45 +69,6 @@ pub struct IndexColumn {
     pub class: Option<String>,
     /// WITH of an exclusion constraint; equality in all other indexes.
     pub conflict: Conflict,
-}
-
-/// When values of two rows stand in each other's way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum Conflict {
-    Equal,
-    Different,
-    Overlapping,
-    Adjacent,
-}
-
-impl Conflict {
-    /// The operator that says it.
-    pub fn symbol(self) -> &'static str {
-        match self {
-            Conflict::Equal => "=",
-            Conflict::Different => "<>",
-            Conflict::Overlapping => "&&",
-            Conflict::Adjacent => "-|-",
-        }
-    }
-
-    /// What an operator says.
-    pub fn of_symbol(symbol: &str) -> Option<Conflict> {
-        let all = [Conflict::Equal, Conflict::Different, Conflict::Overlapping, Conflict::Adjacent];
-        all.into_iter().find(|conflict| {
-            conflict.symbol() == symbol || (*conflict, symbol) == (Conflict::Different, "!=")
-        })
-    }
-
-    /// The operator for values of a type.
-    pub fn operator(self, kind: TypeKind) -> Option<&'static Builtin> {
-        match self {
-            Conflict::Equal => comparison_operator(Comparison::Eq, kind),
-            Conflict::Different => comparison_operator(Comparison::Ne, kind),
-            Conflict::Overlapping | Conflict::Adjacent => operator_between(self.symbol(), kind),
-        }
-    }
 }
 
 /// The operator class that has no keys of documents.
@@ -323,5 +285,14 @@ impl IndexDesc {
             names.extend(numbered.into_iter().find(|name| !names.contains(name)));
         }
         names
+    }
+}
+
+/// The operator for values of a type.
+pub fn conflict_operator(conflict: Conflict, kind: TypeKind) -> Option<&'static Builtin> {
+    match conflict {
+        Conflict::Equal => comparison_operator(Comparison::Eq, kind),
+        Conflict::Different => comparison_operator(Comparison::Ne, kind),
+        Conflict::Overlapping | Conflict::Adjacent => operator_between(conflict.symbol(), kind),
     }
 }

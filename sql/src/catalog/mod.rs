@@ -12,10 +12,11 @@ pub mod dependency;
 pub mod describe;
 pub mod event_trigger;
 pub mod extension;
-pub mod facts;
+pub mod family;
 pub mod function_ref;
 mod index;
 pub mod inheritance;
+pub mod listed;
 pub mod namespace;
 pub mod operator;
 pub mod policy;
@@ -25,6 +26,7 @@ pub mod row_expression;
 mod row_type;
 mod rule;
 pub mod sequence;
+pub mod session;
 pub mod shared_map;
 pub mod statistics;
 pub mod storage_option;
@@ -38,13 +40,14 @@ use std::collections::BTreeMap;
 
 use cairn_kv::Timestamp;
 
-use crate::ast::IdentityDef;
+use crate::ast::{IdentityDef, TriggerState};
 use crate::types::{Datum, Type, TypeKind};
 
 use dependency::Part;
 use privilege::{FutureRights, Granted};
 
 pub use crate::ast::{OnCommit, ReferentialAction};
+pub use crate::types::Oid;
 pub use aggregate::AggregateDesc;
 pub use bindings::{Bindings, NamedMember};
 pub use cache::{Catalog, Families};
@@ -53,22 +56,20 @@ pub use constraint::{CheckDesc, ForeignKeyDesc};
 pub use event_trigger::EventTriggerDesc;
 pub use function_ref::FunctionRef;
 pub use index::{
-    Conflict, GIST_TERMS, IndexColumn, IndexDesc, IndexKey, IndexMethod, JSONB_PATH_OPS, LateKey, TRIGRAM_OPS,
+    GIST_TERMS, IndexColumn, IndexDesc, IndexKey, IndexMethod, JSONB_PATH_OPS, LateKey, TRIGRAM_OPS,
+    conflict_operator,
 };
 pub use inheritance::{BoundValue, Edge, Inherited, PartitionBound, PartitionKey, Strategy};
 pub use namespace::DatabaseDesc;
 pub use operator::OperatorDesc;
-pub use policy::{PolicyCommand, PolicyDesc};
+pub use policy::PolicyDesc;
 pub use routine::RoutineDesc;
 pub use row_expression::RowExpression;
-pub use rule::{RuleDesc, RuleEvent};
+pub use rule::RuleDesc;
 pub use statistics::{ColumnStats, PlannerStats, SeemingRows, TableStats};
-pub use trigger::{TriggerDesc, TriggerState};
+pub use trigger::TriggerDesc;
 pub use user_type::{TypeDesc, TypeForm};
 pub use view::{CheckOption, ViewColumn, ViewDesc, ViewRelation};
-
-/// OID of a catalog object. Table and index ids are OIDs too; both are key prefixes.
-pub type Oid = u32;
 
 /// First OID of user objects, as in PostgreSQL.
 pub const FIRST_USER_OID: Oid = 16384;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::{Catalog, Oid, TableDesc, ViewDesc};
+use crate::ast::PolicyCommand;
 use crate::role::Role;
 
 /// A policy.
@@ -25,54 +26,6 @@ pub struct PolicyDesc {
     pub using: Option<ViewDesc>,
     /// WITH CHECK: for rows that are written; `None`: as USING.
     pub check: Option<ViewDesc>,
-}
-
-/// What a policy is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum PolicyCommand {
-    All,
-    Select,
-    Insert,
-    Update,
-    Delete,
-}
-
-impl PolicyCommand {
-    /// All of them, as `pg_policy.polcmd` and as people call them.
-    const NAMED: [(PolicyCommand, u8, &str); 5] = [
-        (PolicyCommand::All, b'*', "ALL"),
-        (PolicyCommand::Select, b'r', "SELECT"),
-        (PolicyCommand::Insert, b'a', "INSERT"),
-        (PolicyCommand::Update, b'w', "UPDATE"),
-        (PolicyCommand::Delete, b'd', "DELETE"),
-    ];
-
-    fn named(self) -> (u8, &'static str) {
-        let found = PolicyCommand::NAMED.iter().find(|(command, ..)| *command == self);
-        found.map_or((0, ""), |(_, letter, word)| (*letter, word))
-    }
-
-    /// As `pg_policy.polcmd` has it.
-    pub fn letter(self) -> u8 {
-        self.named().0
-    }
-
-    /// `SELECT`
-    pub fn word(self) -> &'static str {
-        self.named().1
-    }
-
-    /// The command of a letter.
-    pub fn of_letter(letter: u8) -> Option<PolicyCommand> {
-        PolicyCommand::NAMED.iter().find(|(_, own, _)| *own == letter).map(|(command, ..)| *command)
-    }
-
-    /// The command of a word.
-    pub fn of_word(word: &str) -> Option<PolicyCommand> {
-        let mut all = PolicyCommand::NAMED.iter();
-        all.find(|(.., own)| own.eq_ignore_ascii_case(word)).map(|(command, ..)| *command)
-    }
 }
 
 impl PolicyDesc {

@@ -3,10 +3,14 @@
 //! A routine has the descriptor of a relation without rows, like a type ([`super::user_type`]); [`RoutineDesc`] is what it
 //! has besides. Several may have one name: what tells them apart is the types of the arguments that go in.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use super::aggregate::AggregateDesc;
 use super::{Bindings, Oid, TableDesc};
+use crate::ast::ArgMode;
+use crate::expr::Called;
+use crate::expr::routine::RoutineDescriptor;
 use crate::func::Volatility;
 use crate::types::{Type, TypeKind};
 
@@ -62,18 +66,6 @@ pub struct ArgDesc {
     pub default: Option<String>,
 }
 
-/// Which way an argument goes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum ArgMode {
-    In,
-    Out,
-    InOut,
-    Variadic,
-    /// A column of RETURNS TABLE.
-    Table,
-}
-
 /// What a routine returns.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResultDesc {
@@ -108,29 +100,6 @@ impl Language {
             Language::Sql => 14,
             Language::PlPgSql => 13_800,
         }
-    }
-}
-
-impl ArgMode {
-    /// As `pg_proc` has it.
-    pub fn letter(self) -> u8 {
-        match self {
-            ArgMode::In => b'i',
-            ArgMode::Out => b'o',
-            ArgMode::InOut => b'b',
-            ArgMode::Variadic => b'v',
-            ArgMode::Table => b't',
-        }
-    }
-
-    /// Whether callers give it.
-    pub fn goes_in(self) -> bool {
-        matches!(self, ArgMode::In | ArgMode::InOut | ArgMode::Variadic)
-    }
-
-    /// Whether it is part of the result.
-    pub fn comes_out(self) -> bool {
-        matches!(self, ArgMode::Out | ArgMode::InOut | ArgMode::Table)
     }
 }
 
@@ -187,4 +156,50 @@ pub fn with_signature<'a>(
 ) -> Option<&'a Arc<TableDesc>> {
     let mut routines = routines.into_iter();
     routines.find(|desc| desc.routine.as_ref().is_some_and(|routine| routine.signature() == signature))
+}
+
+impl RoutineDescriptor for TableDesc {
+    fn id(&self) -> Oid {
+        self.id
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn volatility(&self) -> Volatility {
+        routine_of(self).volatility
+    }
+
+    fn is_strict(&self) -> bool {
+        routine_of(self).strict
+    }
+}
+
+fn routine_of(desc: &TableDesc) -> &RoutineDesc {
+    desc.routine.as_ref().expect("it describes a routine")
+}
+
+/// Access to the catalog descriptor of a called routine.
+pub trait CalledRoutine {
+    /// Returns the descriptor.
+    fn descriptor(&self) -> &TableDesc;
+    /// Returns a shared reference to the descriptor.
+    fn shared_descriptor(&self) -> Arc<TableDesc>;
+    /// What makes the descriptor one of a routine.
+    fn routine(&self) -> &RoutineDesc {
+        routine_of(self.descriptor())
+    }
+}
+
+impl CalledRoutine for Called {
+    fn descriptor(&self) -> &TableDesc {
+        let desc: &dyn Any = &*self.desc;
+        desc.downcast_ref().expect("only TableDesc implements RoutineDescriptor")
+    }
+
+    fn shared_descriptor(&self) -> Arc<TableDesc> {
+        let desc: Arc<dyn Any + Send + Sync> = self.desc.clone();
+        desc.downcast().expect("only TableDesc implements RoutineDescriptor")
+    }
 }

@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 
 use super::{ColumnDesc, TableDesc};
 use crate::expr::Scalar;
+use crate::expr::deparse::deparse_typed;
 use crate::parse::quote_identifier;
-use crate::plan::deparse::deparse_typed;
 use crate::types::Type;
 
 /// An expression over a row.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::dependency::ObjectRef;
 use super::{Bindings, Oid};
+use crate::ast::RuleEvent;
 
 /// A rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,39 +44,5 @@ impl RuleDesc {
             };
             text.match_indices(name.as_str()).any(is_alone)
         })
-    }
-}
-
-/// What rules are for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum RuleEvent {
-    Update,
-    Insert,
-    Delete,
-}
-
-impl RuleEvent {
-    /// As `pg_rewrite.ev_type` has it.
-    pub fn letter(self) -> u8 {
-        match self {
-            RuleEvent::Update => b'2',
-            RuleEvent::Insert => b'3',
-            RuleEvent::Delete => b'4',
-        }
-    }
-
-    /// The event of a letter.
-    pub fn of_letter(letter: u8) -> Option<RuleEvent> {
-        [RuleEvent::Update, RuleEvent::Insert, RuleEvent::Delete].into_iter().find(|e| e.letter() == letter)
-    }
-
-    /// The word for it.
-    pub fn word(self) -> &'static str {
-        match self {
-            RuleEvent::Update => "UPDATE",
-            RuleEvent::Insert => "INSERT",
-            RuleEvent::Delete => "DELETE",
-        }
     }
 }

@@ -1,6 +1,7 @@
 //! Triggers, which belong to their table.
 
 use super::Oid;
+use crate::ast::{TriggerState, TriggerTiming};
 
 /// A trigger.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,56 +46,6 @@ pub struct TriggerDesc {
     pub enabled: TriggerState,
     /// Of a partition: the trigger of the partitioned table that it is a copy of.
     pub parent: Option<Oid>,
-}
-
-/// When a trigger runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum TriggerTiming {
-    Before,
-    After,
-    InsteadOf,
-}
-
-/// Whether a trigger runs, by what `session_replication_role` is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum TriggerState {
-    /// Unless it is `replica`.
-    Enabled,
-    Disabled,
-    /// ENABLE REPLICA: if it is `replica`.
-    Replica,
-    /// ENABLE ALWAYS.
-    Always,
-}
-
-impl TriggerState {
-    /// As `pg_trigger.tgenabled` has it.
-    pub fn letter(self) -> u8 {
-        match self {
-            TriggerState::Enabled => b'O',
-            TriggerState::Disabled => b'D',
-            TriggerState::Replica => b'R',
-            TriggerState::Always => b'A',
-        }
-    }
-
-    /// The state of a letter.
-    pub fn of_letter(letter: u8) -> Option<TriggerState> {
-        use TriggerState::{Always, Disabled, Enabled, Replica};
-        [Enabled, Disabled, Replica, Always].into_iter().find(|state| state.letter() == letter)
-    }
-
-    /// Whether it runs in a session whose role is `replica`, or another one.
-    pub fn runs(self, is_replica: bool) -> bool {
-        match self {
-            TriggerState::Enabled => !is_replica,
-            TriggerState::Disabled => false,
-            TriggerState::Replica => is_replica,
-            TriggerState::Always => true,
-        }
-    }
 }
 
 impl TriggerDesc {

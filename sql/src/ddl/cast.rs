@@ -6,12 +6,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Ddl;
-use crate::ast::{CastBy, CreateCast, DropCast, TypeName};
+use crate::ast::{CastBy, CastContext, CreateCast, DropCast, TypeName};
 use crate::bind::Binder;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::dependency::ObjectRef;
 use crate::catalog::{Catalog, RelationKind, TableDesc, cast, oids};
-use crate::func::CastContext;
 use crate::func::cast::all_casts;
 use crate::plan::PlanSettings;
 use crate::role::denied;

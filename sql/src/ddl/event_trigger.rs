@@ -5,9 +5,12 @@
 use std::sync::Arc;
 
 use super::Ddl;
-use crate::ast::{CreateEventTrigger, EventTriggerChange, EventTriggerStatement, Ident, ObjectName};
-use crate::catalog::event_trigger::{CommandEvent, EventTriggerDesc, is_told, is_untold};
-use crate::catalog::{Oid, TableDesc, TriggerState};
+use crate::ast::{
+    CommandEvent, CreateEventTrigger, EventTriggerChange, EventTriggerStatement, Ident, ObjectName,
+    TriggerState,
+};
+use crate::catalog::event_trigger::{EventTriggerDesc, is_told, is_untold};
+use crate::catalog::{Oid, TableDesc};
 use crate::role::denied;
 use crate::{Result, SqlError, SqlState};
 

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use super::{Ddl, is_table};
-use crate::ast::{AlterPolicy, CreatePolicy, DropPolicy, Expr, PolicyChange, RoleName, RowSecurity};
+use crate::ast::{
+    AlterPolicy, CreatePolicy, DropPolicy, Expr, PolicyChange, PolicyCommand, RoleName, RowSecurity,
+};
 use crate::catalog::dependency::{ObjectRef, Part};
-use crate::catalog::{Oid, PolicyCommand, PolicyDesc, TableDesc, ViewDesc};
+use crate::catalog::{Oid, PolicyDesc, TableDesc, ViewDesc};
 use crate::{Result, SqlError, SqlState};
 
 /// Fails where a command has no use for a condition.

@@ -12,6 +12,7 @@ use crate::Result;
 use crate::batch::{Batch, Column};
 use crate::catalog::TableDesc;
 use crate::catalog::sequence::exhausted;
+use crate::catalog::session::CatalogSession;
 use crate::expr::{Program, Scalar, SequenceRef, collect_sequences};
 use crate::types::{Datum, TypeKind};
 

@@ -109,7 +109,7 @@ impl Ddl<'_> {
             let _ = self.bind(|binder| binder.bind_expressions(table));
             let mut kept = table.row_expressions().filter_map(|expression| expression.over(table));
             kept.any(|value| {
-                value.any(&mut |s| matches!(s, Scalar::Routine { called, .. } if called.desc.id == old.id))
+                value.any(&mut |s| matches!(s, Scalar::Routine { called, .. } if called.desc.id() == old.id))
             })
         };
         let Some(table) = catalog.all().find(keeps) else { return Ok(()) };

@@ -7,6 +7,7 @@ use super::identity::linked;
 use super::{Ddl, exists, not_a};
 use crate::ast::{AlterSequence, CreateSequence, Ident, ObjectName, SequenceChange, SequenceOptions};
 use crate::catalog::sequence::{SequenceState, limits, set_position};
+use crate::catalog::session::CatalogSession;
 use crate::catalog::{Oid, RelationKind, SequenceDesc, TableDesc};
 use crate::types::{Type, TypeKind};
 use crate::{Result, SqlError, SqlState};

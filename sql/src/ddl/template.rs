@@ -16,6 +16,7 @@ use super::dependents::roles_in;
 use crate::catalog::codec::Renumbering;
 use crate::catalog::namespace::public;
 use crate::catalog::sequence::copy_position;
+use crate::catalog::session::CatalogSession;
 use crate::catalog::{Catalog, Oid, RelationKind, TableDesc, TypeForm, store};
 use crate::storage::key::{self, PREFIX_LEN};
 use crate::storage::large_object;

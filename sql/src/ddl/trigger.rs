@@ -2,10 +2,9 @@
 
 use super::Ddl;
 use super::column::column_position;
-use crate::ast::{CreateTrigger, DropTrigger, SwitchTriggers, TriggerSelection};
+use crate::ast::{CreateTrigger, DropTrigger, SwitchTriggers, TriggerSelection, TriggerState, TriggerTiming};
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::privilege::Rights;
-use crate::catalog::trigger::{TriggerState, TriggerTiming};
 use crate::catalog::{Oid, RelationKind, TableDesc, TriggerDesc};
 use crate::func::UPDATE_TRIGGER;
 use crate::plan::NewTrigger;

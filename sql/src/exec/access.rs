@@ -6,7 +6,7 @@ use cairn_kv::encoding;
 use super::spans::{self, Condition, Values};
 use crate::Result;
 use crate::expr::{EvalContext, Program};
-use crate::func::{Comparison, like_prefix, regex_prefix};
+use crate::func::{Comparison, like_prefix};
 use crate::interrupt;
 use crate::plan::physical::{Access, KeyCondition, Pattern};
 use crate::storage::entry::{TableLayout, put_term};
@@ -14,6 +14,7 @@ use crate::storage::inverted::{Search, wanted};
 use crate::storage::key;
 use crate::storage::row::KeyColumn;
 use crate::types::neighbors::{Neighbors, is_own, local_times, neighbors};
+use crate::types::regexp::posix::regex_prefix;
 use crate::types::{Datum, TypeKind, is_equal};
 
 /// Spans up to which keys are told apart, where a filter looks at them again.

@@ -38,12 +38,11 @@ use crate::ast::{LockWait, RowLock};
 use crate::catalog::TableDesc;
 use crate::expr::{Program, Scalar, SequenceRef, collect_sequences};
 use crate::func::Body;
-use crate::plan::Rules;
-use crate::plan::family::tells_table;
 use crate::plan::physical::{
     AggregateCall, ApplyKind, Assignment, Branch, MergeAction, MergeClause, Node, OnConflict, Op, RowSource,
     SortKey, WindowCall,
 };
+use crate::plan::{Rules, tells_table};
 use crate::session::Event;
 use crate::types::TypeKind;
 

@@ -9,6 +9,7 @@ use cairn_txn::{LockStrength, Txn, TxnOptions};
 use parking_lot::Mutex;
 
 use super::Context;
+use crate::catalog::session::CatalogSession;
 use crate::catalog::store::system_key;
 use crate::catalog::system::{CatalogSource, Row};
 use crate::catalog::{FIRST_USER_OID, Oid};
@@ -147,7 +148,7 @@ impl Served<'_> {
     fn begin<'a>(cx: &'a mut Context<'_>, function: &'static str) -> Result<Served<'a>> {
         let none = || SqlError::unsupported("large objects here");
         let source = cx.eval.session.catalog().ok_or_else(none)?;
-        let open = cx.eval.session.open_objects().ok_or_else(none)?;
+        let open = cx.eval.session.service::<Arc<Mutex<OpenObjects>>>().ok_or_else(none)?;
         let (node, user) = (&**cx.node, cx.eval.session.current_user());
         Ok(Served { objects: objects(cx.txn, &*source)?, node, source, open, function, user })
     }

@@ -8,6 +8,7 @@ use cairn_txn::TxnError;
 use super::large_object::Shown;
 use super::{Context, Meters, Operator, Plan};
 use crate::batch::{Batch, Column, Values};
+use crate::catalog::session::CatalogSession;
 use crate::catalog::system::{CatalogSource, Row, Rows, SystemView};
 use crate::expr::{Program, Scalar};
 use crate::inspect::{StoreRows, Wanted};

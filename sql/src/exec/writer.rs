@@ -12,12 +12,12 @@ use super::partitions::Members;
 use super::policies::Policies;
 use super::references::{Events, Links, Relations};
 use super::triggers::{Triggers, after_statement};
+use crate::catalog::family::{Family, Member};
 use crate::catalog::system::definition::part_of_key;
-use crate::catalog::{ColumnDesc, IndexColumn, IndexDesc, TableDesc};
+use crate::catalog::{ColumnDesc, IndexColumn, IndexDesc, TableDesc, conflict_operator};
+use crate::expr::readable::readable;
 use crate::expr::{EvalContext, Program, Scalar};
-use crate::plan::family::{Family, Member};
 use crate::plan::physical::Assignment;
-use crate::plan::readable::readable;
 use crate::plan::{Moment, Rules};
 use crate::session::Event;
 use crate::statistics::{RowChange, TableKey};
@@ -758,7 +758,7 @@ impl TableWriter {
         let (own, others) = (layout.values(row)?, layout.values(other)?);
         for (part, pair) in index.columns.iter().zip(own.into_iter().zip(others)) {
             let ty = part.ty(&self.table);
-            let operator = part.conflict.operator(ty.kind).ok_or_else(|| {
+            let operator = conflict_operator(part.conflict, ty.kind).ok_or_else(|| {
                 SqlError::new(SqlState::INTERNAL, "an exclusion constraint without its operator")
             })?;
             let holds = operator.call(eval, &[ty, ty, TypeKind::Bool.into()], &[pair.0, pair.1])?;

@@ -1,20 +1,17 @@
 //! What the evaluation of an expression may ask of its surroundings.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use cairn_kv::seam::BoxFuture;
-use cairn_txn::{TxnError, TxnOptions};
-use parking_lot::Mutex;
+use cairn_txn_types::TxnError;
 
 use super::course::Course;
-use crate::catalog::Oid;
-use crate::catalog::system::CatalogSource;
-use crate::exec::large_object::OpenObjects;
 use crate::func::{Told, Wait};
 use crate::interrupt;
-use crate::session::ConnectionInfo;
-use crate::types::{Datum, TextContext};
+use crate::types::network::Inet;
+use crate::types::{Datum, Oid, TextContext};
 use crate::{Result, SqlError};
 
 /// What functions ask of the session. Methods with a default are features that a caller may lack.
@@ -23,6 +20,8 @@ pub trait SessionView: Send + Sync {
     fn with_role(&self, _role: Oid) -> Option<Arc<dyn SessionView>> {
         None
     }
+    /// Answers a request for a service whose type a higher crate defines, such as the catalog.
+    fn provide(&self, _request: &mut ServiceRequest<'_>) {}
     /// Wall clock, microseconds since the Unix epoch (through the node's `Clock`).
     fn clock_micros(&self) -> u64;
     /// 64 random bits (through the node's `Rng`).
@@ -54,10 +53,6 @@ pub trait SessionView: Send + Sync {
     fn database(&self) -> String;
     /// Backend process id shown to clients.
     fn backend_pid(&self) -> i32;
-    /// Options of transactions of its own that the session waits for: they take part in its waiting, and end with it.
-    fn beside(&self) -> TxnOptions {
-        TxnOptions::default()
-    }
     /// `pg_reload_conf`: the node reads its configuration again.
     fn reload(&self) -> Result<()> {
         Err(SqlError::unsupported("pg_reload_conf here"))
@@ -69,10 +64,6 @@ pub trait SessionView: Send + Sync {
     }
     /// What the event trigger is told that runs.
     fn told_by_event(&self) -> Option<Arc<Told>> {
-        None
-    }
-    /// The large objects that the transaction has opened.
-    fn open_objects(&self) -> Option<Arc<Mutex<OpenObjects>>> {
         None
     }
     /// How the client is connected.
@@ -87,10 +78,6 @@ pub trait SessionView: Send + Sync {
     fn set_setting(&self, name: &str, value: Option<&str>, local: bool) -> Result<String> {
         let _ = (name, value, local);
         Err(SqlError::unsupported("set_config"))
-    }
-    /// The catalog as the statement sees it.
-    fn catalog(&self) -> Option<Arc<dyn CatalogSource>> {
-        None
     }
     /// `pg_notify`: the transaction announces something to those who listen to a channel.
     fn announce(&self, channel: &str, payload: &str) -> Result<()> {
@@ -181,6 +168,31 @@ pub trait SessionView: Send + Sync {
     }
 }
 
+/// A request for a value of one type, modeled on `std::error::Request`.
+///
+/// The catalog contains expressions and expressions call functions that read the catalog, so
+/// [`SessionView`] cannot name the catalog's types. The crate that defines a service wraps the
+/// request in a typed accessor.
+pub struct ServiceRequest<'a>(&'a mut dyn Any);
+
+impl ServiceRequest<'_> {
+    /// Supplies the result of `make` if a `T` was requested.
+    pub fn provide_with<T: 'static>(&mut self, make: impl FnOnce() -> T) {
+        if let Some(slot) = self.0.downcast_mut::<Option<T>>() {
+            *slot = Some(make());
+        }
+    }
+}
+
+impl dyn SessionView {
+    /// Returns the session's service of type `T`, if it provides one.
+    pub fn service<T: 'static>(&self) -> Option<T> {
+        let mut slot = None::<T>;
+        self.provide(&mut ServiceRequest(&mut slot));
+        slot
+    }
+}
+
 /// One statement's execution, as its expressions see it.
 #[derive(Clone)]
 pub struct EvalContext {
@@ -255,6 +267,12 @@ impl EvalContext {
     }
 }
 
+impl interrupt::CancelCheck for EvalContext {
+    fn check_cancel(&self) -> Result<()> {
+        EvalContext::check_cancel(self)
+    }
+}
+
 impl std::fmt::Debug for EvalContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("EvalContext")
@@ -309,4 +327,26 @@ impl SessionView for NoSession {
     fn setting(&self, _: &str) -> Option<String> {
         None
     }
+}
+
+/// A client's connection, for those who ask.
+#[derive(Clone, Debug)]
+pub struct ConnectionInfo {
+    /// Its address and port.
+    pub client: (Inet, u16),
+    /// Those of the node that it has come to.
+    pub server: (Inet, u16),
+    /// How it is encrypted; `None`: not.
+    pub encryption: Option<Encryption>,
+}
+
+/// How a connection is encrypted.
+#[derive(Clone, Debug)]
+pub struct Encryption {
+    /// `TLSv1.3`
+    pub version: String,
+    /// Name of the algorithms.
+    pub cipher: String,
+    /// Whom the client's certificate names.
+    pub client: Option<String>,
 }

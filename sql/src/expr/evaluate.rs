@@ -93,7 +93,7 @@ pub(super) fn computed(call: &Computed, args: Vec<Datum>, context: &EvalContext)
     let inner = EvalContext { text: Arc::new(text), session, ..EvalContext::constant() };
     let value =
         |fragment: usize, inner: &EvalContext| eval(&call.values[&fragment], inner, &[]).map(Cow::into_owned);
-    call.body.call(args, inner, &value)
+    call.body.execute(args, inner, &value)
 }
 
 fn case<'a>(
@@ -201,7 +201,7 @@ fn routine<'a>(
 ) -> Result<Cow<'a, Datum>> {
     let args =
         args.iter().map(|arg| eval(arg, context, row).map(Cow::into_owned)).collect::<Result<Vec<_>>>()?;
-    if called.routine().strict && args.iter().any(Datum::is_null) {
+    if called.desc.is_strict() && args.iter().any(Datum::is_null) {
         return owned(Datum::Null);
     }
     wait(Wanted::Routine(called.clone(), args), context)

@@ -5,9 +5,11 @@
 
 pub mod context;
 pub mod course;
+pub mod deparse;
 mod evaluate;
 mod integer;
 pub mod program;
+pub mod readable;
 mod rewrite;
 pub mod routine;
 mod sequence;
@@ -17,7 +19,7 @@ use std::sync::Arc;
 
 use crate::types::{Datum, Type, TypeKind};
 
-pub use context::{EvalContext, SessionView};
+pub use context::{ConnectionInfo, Encryption, EvalContext, ServiceRequest, SessionView};
 pub use evaluate::{datum, decides, truth};
 pub use program::Program;
 pub use routine::Called;

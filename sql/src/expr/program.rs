@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use super::context::EvalContext;
 use super::integer::{self, Operation};
+use super::routine::ComputedBody;
 use super::{Called, Scalar, evaluate, vector};
 use crate::batch::{Batch, Column};
 use crate::func::{Builtin, Kernel, Volatility};
 use crate::interrupt;
-use crate::plpgsql::computed::Body;
 use crate::types::{Datum, Type, TypeKind, compare};
 use crate::{Result, SqlError, SqlState};
 
@@ -93,7 +93,7 @@ pub(super) enum Node {
 #[derive(Debug)]
 pub(super) struct Computed {
     pub args: Vec<Node>,
-    pub body: Arc<Body>,
+    pub body: Arc<dyn ComputedBody>,
     /// Its expressions.
     pub values: BTreeMap<usize, Node>,
     /// It is NULL where an argument is.
@@ -302,10 +302,10 @@ fn routine(called: &Arc<Called>, args: &[Scalar], depth: usize, around: Around<'
     let args = list(args, depth, around)?;
     let Some(body) = &called.body else { return Ok(Node::Routine(called.clone(), args)) };
     let mut values = BTreeMap::new();
-    for (fragment, value) in &body.values {
+    for (fragment, value) in body.expressions() {
         values.insert(*fragment, compile(value, depth + 1, Around { locals: 0, waits: false, ..around })?);
     }
-    let (strict, kind) = (called.routine().strict, called.result.kind);
+    let (strict, kind) = (called.desc.is_strict(), called.result.kind);
     Ok(Node::Computed(Box::new(Computed { args, body: body.clone(), values, strict, kind })))
 }
 

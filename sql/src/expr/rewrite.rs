@@ -206,7 +206,7 @@ impl Scalar {
                 std::ptr::eq(*f, *g) && s == t
             }
             (Scalar::Routine { called: f, ty: s, .. }, Scalar::Routine { called: g, ty: t, .. }) => {
-                f.desc.id == g.desc.id && s == t
+                f.desc.id() == g.desc.id() && s == t
             }
             (Scalar::InList { equals: f, .. }, Scalar::InList { equals: g, .. }) => std::ptr::eq(*f, *g),
             (Scalar::AnyArray { operator: f, all: a, .. }, Scalar::AnyArray { operator: g, all: b, .. }) => {

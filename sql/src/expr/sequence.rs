@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use super::{EvalContext, Program, Scalar};
 use crate::Result;
-use crate::catalog::Oid;
 use crate::func::IDENTITY_NEXTVAL;
-use crate::types::Datum;
+use crate::types::{Datum, Oid};
 
 /// The argument of a `nextval` call that does not depend on the row.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ fn mismatch(wanted: &str, found: &Datum) -> ! {
 
 macro_rules! accessors {
     ($($name:ident $variant:ident $ty:ty;)*) => {
-        $(pub(super) fn $name(d: &Datum) -> $ty {
+        $(pub fn $name(d: &Datum) -> $ty {
             match d {
                 Datum::$variant(v) => *v,
                 _ => mismatch(stringify!($name), d),
@@ -36,28 +36,28 @@ accessors! {
     oid Oid u32;
 }
 
-pub(super) fn text(d: &Datum) -> &str {
+pub fn text(d: &Datum) -> &str {
     match d {
         Datum::Text(v) => v,
         _ => mismatch("text", d),
     }
 }
 
-pub(super) fn bytea(d: &Datum) -> &[u8] {
+pub fn bytea(d: &Datum) -> &[u8] {
     match d {
         Datum::Bytea(v) => v,
         _ => mismatch("bytea", d),
     }
 }
 
-pub(super) fn numeric(d: &Datum) -> &Numeric {
+pub fn numeric(d: &Datum) -> &Numeric {
     match d {
         Datum::Numeric(v) => v,
         _ => mismatch("numeric", d),
     }
 }
 
-pub(super) fn array(d: &Datum) -> &Arc<Array> {
+pub fn array(d: &Datum) -> &Arc<Array> {
     match d {
         Datum::Array(v) => v,
         _ => mismatch("array", d),

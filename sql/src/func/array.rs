@@ -3,7 +3,6 @@
 use hashbrown::HashTable;
 
 use super::args::*;
-use super::string::{MAX_TEXT, check_length};
 use super::{Body, Builtin};
 use crate::expr::EvalContext;
 use crate::interrupt::{self, Interruptible};
@@ -11,6 +10,7 @@ use crate::types::array::{Dimension, check_dimensions};
 use crate::types::builtin::{
     AnyArray, AnyCompatible, AnyCompatibleArray, AnyElement, Bool, Int4, Int4Array, Text, TextArray,
 };
+use crate::types::text::{MAX_TEXT, check_length};
 use crate::types::{Array, Datum, Type, TypeKind, hash, is_equal, text_of};
 use crate::{Result, SqlError, SqlState};
 

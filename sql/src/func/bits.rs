@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::args::*;
-use super::{Body, Builtin, CastContext};
+use super::{Body, Builtin};
+use crate::ast::CastContext;
 use crate::interrupt::Interruptible;
 use crate::types::bits::{Bits, LENGTH_MISMATCH};
 use crate::types::builtin::{Bit, Int4, Int8, VarBit};

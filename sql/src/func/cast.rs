@@ -7,22 +7,12 @@ use super::args::*;
 use super::array::{dimensions, is_vector, shaped};
 use super::math::{float_overflow, out_of_range};
 use super::{Body, Builtin, Kernel, MULTIRANGE};
+use crate::ast::CastContext;
 use crate::types::builtin::*;
 use crate::types::numeric::Numeric as Num;
 use crate::types::range::types_of;
 use crate::types::{Datum, Repr, Type, TypeKind, datetime, modifier, order, parse_text, text_of};
 use crate::{Result, SqlError, SqlState};
-
-/// The least explicit context in which a cast applies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CastContext {
-    /// Anywhere.
-    Implicit,
-    /// When storing into a column, and explicitly.
-    Assignment,
-    /// Only where written.
-    Explicit,
-}
 
 /// How a cast is done.
 #[derive(Clone, Copy, Debug)]

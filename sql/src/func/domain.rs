@@ -2,10 +2,8 @@
 
 use super::args::{oid, text};
 use super::{Body, Builtin};
-use crate::bind::check_domain;
 use crate::expr::EvalContext;
 use crate::types::builtin::{Any, AnyElement, Oid};
-use crate::types::domain::split;
 use crate::types::text::split_name;
 use crate::types::{Datum, TextContext};
 use crate::{Result, SqlError, SqlState};
@@ -14,20 +12,6 @@ use crate::{Result, SqlError, SqlState};
 /// and its name, which is NULL for NOT NULL. The binder calls it for casts and for what columns are given.
 pub static BELONGS: Builtin =
     Builtin::new("belongs", &[AnyElement, Oid, Any], AnyElement, Body::Context(check)).sees_null().variadic();
-
-/// Gives an array back if its elements belong to a domain: the array, and the OID of its type.
-pub static ELEMENTS_BELONG: Builtin =
-    Builtin::new("elements_belong", &[AnyElement, Oid], AnyElement, Body::Context(check_elements)).stable();
-
-fn check_elements(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    // Conditions may ask for the time, the role or a setting.
-    let catalog = c.session.catalog().and_then(|source| source.reader()).filter(|_| c.text.names.is_some());
-    let catalog = catalog.ok_or_else(|| SqlError::unsupported("an array of a domain here"))?;
-    if let Datum::Array(array) = &args[0] {
-        check_domain(&catalog, c, split(oid(&args[1])).0, &array.items)?;
-    }
-    Ok(args[0].clone())
-}
 
 fn check(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     for constraint in args[2..].chunks_exact(2) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::table::{Rows, TableFunction};
-use crate::catalog::event_trigger::CommandEvent;
+use crate::ast::CommandEvent;
 use crate::expr::EvalContext;
 use crate::types::Datum;
 use crate::types::builtin::{Bool, Int4, Oid, Text, TextArray};

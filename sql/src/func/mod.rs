@@ -5,12 +5,11 @@
 //! PostgreSQL's, so that overload resolution finds what PostgreSQL finds.
 
 pub mod aggregate;
-mod args;
+pub mod args;
 mod array;
 mod bits;
 mod buckets;
 pub mod cast;
-mod catalog;
 mod comparison;
 mod crypto;
 mod datetime;
@@ -20,8 +19,6 @@ mod event;
 mod fuzzy;
 mod hash;
 mod hstore;
-mod index_property;
-mod information_schema;
 mod json;
 mod large_object;
 mod math;
@@ -33,15 +30,13 @@ mod place;
 mod range;
 mod record;
 mod registry;
-mod rights;
 mod sample;
 mod search;
 mod send;
-mod session;
+mod sequence;
 mod string;
 pub mod support;
 pub mod table;
-mod table_activity;
 mod transition;
 mod trigonometry;
 pub mod trigram;
@@ -57,11 +52,9 @@ use crate::types::{Datum, Repr, Type, TypeKind};
 use crate::{Result, SqlError};
 
 pub use aggregate::{Aggregate, lookup_aggregate};
-pub use cast::{
-    Cast, CastContext, CastMethod, FROM_TEXT, TO_TEXT, cast, goes_by_result, is_fixed, length_coercion,
-};
+pub use cast::{Cast, CastMethod, FROM_TEXT, TO_TEXT, cast, goes_by_result, is_fixed, length_coercion};
 pub use datetime::reads_clock;
-pub use domain::{BELONGS, ELEMENTS_BELONG};
+pub use domain::BELONGS;
 pub use event::Told;
 pub use hstore::ASSIGN_TEXT;
 pub use json::{ASSIGN, FIELD_OF, FIELD_OR, OBJECTS, SUBSCRIPT};
@@ -72,13 +65,13 @@ pub use place::{NUMBER_OF_PLACE, NUMBERS_OF_PLACES, OWN_XID, PLACE, number_of};
 pub use range::{MULTIRANGE, RANGE};
 pub use record::{FIELD, NAMED_ROW, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, ROWS_EQUAL};
 pub use registry::{
-    OF_FUNCTIONS, OF_OPERATORS, all_functions, lookup_function, lookup_operator, oid_of, operator_between,
-    operator_oid, own_oid, own_operators, proc_oid, support_functions,
+    OF_FUNCTIONS, OF_OPERATORS, SystemFunctions, all_functions, lookup_function, lookup_operator, oid_of,
+    operator_between, operator_oid, own_oid, own_operators, proc_oid, register, support_functions,
 };
 pub use sample::SAMPLE;
-pub use search::{SEARCH_ORDER, UPDATE_TRIGGER, compare_search, updated};
-pub use session::IDENTITY_NEXTVAL;
-pub use string::{check_regex, like_prefix, quote_literal, regex_prefix};
+pub use search::{SEARCH_ORDER, UPDATE_TRIGGER, updated};
+pub use sequence::IDENTITY_NEXTVAL;
+pub use string::{like_prefix, quote_literal};
 pub use table::{TableFunction, lookup_table_function};
 pub use waiting::Wait;
 pub use window::{WindowFunction, WindowKind, lookup_window_function};

@@ -2,6 +2,7 @@
 
 use super::args::*;
 use super::{Body, Builtin};
+use crate::ast::CastContext;
 use crate::types::builtin::{Bool, Cidr, Inet, Int4, Int8, MacAddr, Text};
 use crate::types::{Datum, TypeKind, network};
 use crate::{Result, SqlError, SqlState};
@@ -241,13 +242,13 @@ pub(super) static LISTS: &[&[Builtin]] = &[TESTS, FUNCTIONS];
 /// Casts to text, which show the length of the prefix in any case, and to a network.
 macro_rules! casts {
     ($($name:literal $from:ident => $to:ident;)*) => {
-        pub(super) static CASTS: &[(super::CastContext, Builtin)] = &[
+        pub(super) static CASTS: &[(CastContext, Builtin)] = &[
             $((
-                super::CastContext::Assignment,
+                CastContext::Assignment,
                 Builtin::new($name, &[$from], TypeKind::$to, Body::Plain(|a| Ok(Datum::text(inet(&a[0]).full())))),
             ),)*
             (
-                super::CastContext::Assignment,
+                CastContext::Assignment,
                 Builtin::new("cidr", &[Inet], Cidr, Body::Plain(|a| Ok(Datum::Inet(inet(&a[0]).network())))),
             ),
         ];

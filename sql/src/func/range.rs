@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::args::text;
 use super::table::TableFunction;
-use super::{Body, Builtin, CastContext};
+use super::{Body, Builtin};
+use crate::ast::CastContext;
 use crate::interrupt;
 use crate::types::builtin::{AnyElement, AnyMultirange, AnyRange, Bool, Text};
 use crate::types::range::{Bound, Range, joined};

@@ -1,29 +1,24 @@
 //! Look-up of builtins by name and symbol.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use super::support::{SUPPORT, Support};
 use super::{
-    Builtin, array, bits, buckets, catalog, comparison, crypto, datetime, enums, fuzzy, hash, hstore,
-    index_property, information_schema, json, large_object, math, network, number, range, rights, search,
-    send, session, string, table_activity, transition, trigonometry, trigram, unaccent, uuid, waiting, word,
+    Builtin, TableFunction, array, bits, buckets, comparison, crypto, datetime, enums, fuzzy, hash, hstore,
+    json, large_object, math, network, number, range, search, send, sequence, string, transition,
+    trigonometry, trigram, unaccent, uuid, waiting, word,
 };
-use crate::catalog::facts::{FUNCTIONS, Names, OPERATORS};
+use crate::types::facts::{FUNCTIONS, OPERATORS};
+use crate::types::procedure::{self, BuiltinSignatures, FIRST_OID, Signatures};
 use crate::types::{Repr, TypeKind};
 
 /// The lists of builtins that have names.
-static LISTS: &[&[&[Builtin]]] = &[
-    comparison::LISTS,
-    math::LISTS,
-    string::LISTS,
-    array::LISTS,
-    datetime::LISTS,
-    session::LISTS,
-    catalog::LISTS,
-    rights::LISTS,
-    index_property::LISTS,
-    table_activity::LISTS,
+static LISTS: &[&[&[Builtin]]] =
+    &[comparison::LISTS, math::LISTS, string::LISTS, array::LISTS, datetime::LISTS, sequence::LISTS];
+
+/// The lists that follow the [`SystemFunctions`]. The order decides between overloads.
+static LATER_LISTS: &[&[&[Builtin]]] = &[
     waiting::LISTS,
     large_object::LISTS,
     enums::LISTS,
@@ -45,43 +40,70 @@ static LISTS: &[&[&[Builtin]]] = &[
     trigonometry::LISTS,
     send::LISTS,
     transition::LISTS,
-    information_schema::LISTS,
 ];
-
-/// Functions that core PostgreSQL lacks have OIDs from here on; see [`own_oid`].
-const FIRST_OID: u32 = 8_000;
 
 /// OIDs of the functions that `oids.txt` does not list.
 const HASHED_OIDS: std::ops::Range<u32> = 9_700..11_000;
 
-static ORDERED: LazyLock<Vec<&'static Builtin>> =
-    LazyLock::new(|| LISTS.iter().flat_map(|lists| lists.iter()).flat_map(|list| list.iter()).collect());
+/// The built-in functions that need the catalog, and are therefore defined in a higher crate.
+#[derive(Clone, Copy, Default)]
+pub struct SystemFunctions {
+    pub scalar: &'static [&'static [&'static [Builtin]]],
+    pub table: &'static [&'static [TableFunction]],
+}
 
-static BY_NAME: LazyLock<BTreeMap<&'static str, Vec<&'static Builtin>>> = LazyLock::new(|| {
-    let mut map: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for builtin in ORDERED.iter().copied() {
-        map.entry(builtin.name).or_default().push(builtin);
-    }
-    map
-});
+struct Registry {
+    system: SystemFunctions,
+    ordered: Vec<&'static Builtin>,
+    by_name: BTreeMap<&'static str, Vec<&'static Builtin>>,
+    by_symbol: BTreeMap<&'static str, Vec<&'static Builtin>>,
+    /// The OIDs of `ordered`. Computed on first use, because that parses the `pg_proc` data.
+    oids: OnceLock<Vec<u32>>,
+}
 
-static BY_SYMBOL: LazyLock<BTreeMap<&'static str, Vec<&'static Builtin>>> = LazyLock::new(|| {
-    let mut map: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for builtin in ORDERED.iter().copied().filter(|b| !b.symbol.is_empty()) {
-        map.entry(builtin.symbol).or_default().push(builtin);
+impl Registry {
+    fn new(system: SystemFunctions) -> Registry {
+        let lists = LISTS.iter().chain(system.scalar).chain(LATER_LISTS);
+        let ordered: Vec<_> = lists.flat_map(|lists| lists.iter()).flat_map(|list| list.iter()).collect();
+        let (mut by_name, mut by_symbol) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+        for builtin in ordered.iter().copied() {
+            by_name.entry(builtin.name).or_default().push(builtin);
+            if !builtin.symbol.is_empty() {
+                by_symbol.entry(builtin.symbol).or_default().push(builtin);
+            }
+        }
+        Registry { system, ordered, by_name, by_symbol, oids: OnceLock::new() }
     }
-    map
-});
+}
+
+static REGISTRY: OnceLock<Registry> = OnceLock::new();
+
+/// Completes the registry at startup. Only the first call has an effect.
+pub fn register(system: SystemFunctions) {
+    REGISTRY.get_or_init(|| Registry::new(system));
+    procedure::register(BuiltinSignatures { functions: &OF_FUNCTIONS, operators: &OF_OPERATORS });
+}
+
+/// Returns the registry. Before [`register`], as in the unit tests of the lower crates, it has only
+/// the functions of this crate.
+fn registry() -> &'static Registry {
+    static CORE: LazyLock<Registry> = LazyLock::new(|| Registry::new(SystemFunctions::default()));
+    REGISTRY.get().unwrap_or_else(|| &CORE)
+}
+
+pub(super) fn registered_table_functions() -> impl Iterator<Item = &'static TableFunction> {
+    REGISTRY.get().into_iter().flat_map(|registry| registry.system.table).copied().flatten()
+}
 
 /// All functions of a name, in a fixed order.
 pub fn lookup_function(name: &str) -> &'static [&'static Builtin] {
-    BY_NAME.get(name).map_or(&[], Vec::as_slice)
+    registry().by_name.get(name).map_or(&[], Vec::as_slice)
 }
 
 /// All operators of a symbol: two arguments, or one for a prefix operator.
 pub fn lookup_operator(symbol: &str) -> &'static [&'static Builtin] {
     let symbol = if symbol == "!=" { "<>" } else { symbol };
-    BY_SYMBOL.get(symbol).map_or(&[], Vec::as_slice)
+    registry().by_symbol.get(symbol).map_or(&[], Vec::as_slice)
 }
 
 /// An operator between two values of a type.
@@ -96,16 +118,17 @@ pub fn operator_between(symbol: &str, kind: TypeKind) -> Option<&'static Builtin
 
 /// All functions with the OIDs that the catalog gives them: PostgreSQL's, where it has them.
 pub fn all_functions() -> impl Iterator<Item = (u32, &'static Builtin)> {
-    static OIDS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+    let Registry { ordered, oids, .. } = registry();
+    let oids = oids.get_or_init(|| {
         let theirs = |function: &Builtin| {
             let open = |kind: &TypeKind| if *kind == TypeKind::Any { TypeKind::AnyElement } else { *kind };
             let as_open =
                 || FUNCTIONS.find(function.name, &function.args.iter().map(open).collect::<Vec<_>>());
             FUNCTIONS.find(function.name, function.args).or_else(as_open)
         };
-        ORDERED.iter().map(|f| theirs(f).unwrap_or_else(|| own_oid(f.name, f.args))).collect()
+        ordered.iter().map(|f| theirs(f).unwrap_or_else(|| own_oid(f.name, f.args))).collect()
     });
-    OIDS.iter().copied().zip(ORDERED.iter().copied())
+    oids.iter().copied().zip(ordered.iter().copied())
 }
 
 /// Returns the OID of a built-in function that core PostgreSQL lacks, such as an extension's.
@@ -156,12 +179,6 @@ pub fn support_functions() -> impl Iterator<Item = (u32, &'static Support)> {
     SUPPORT.iter().map(|support| (oid_of_signature(&support.name, &support.args), support))
 }
 
-/// Functions or operators, as `regproc` and its like tell them: PostgreSQL's and then Cairn's own.
-pub struct Signatures {
-    by_oid: BTreeMap<u32, (&'static str, Vec<u32>)>,
-    by_name: BTreeMap<&'static str, Vec<u32>>,
-}
-
 /// Those of functions.
 pub static OF_FUNCTIONS: LazyLock<Signatures> = LazyLock::new(|| {
     let own = all_functions()
@@ -180,46 +197,7 @@ fn oids(kinds: &[TypeKind]) -> Vec<u32> {
     kinds.iter().map(|kind| kind.oid()).collect()
 }
 
-impl Signatures {
-    fn new(theirs: &Names, own: Vec<(u32, &'static str, Vec<u32>)>) -> Signatures {
-        let mut all = Signatures { by_oid: BTreeMap::new(), by_name: BTreeMap::new() };
-        for (oid, name, args) in theirs.all().map(|one| (one.oid, one.name, one.args.clone())).chain(own) {
-            all.by_name.entry(name).or_default().push(oid);
-            all.by_oid.insert(oid, (name, args));
-        }
-        all
-    }
-
-    /// The name and the argument types of an OID.
-    pub fn get(&self, oid: u32) -> Option<(&'static str, &[u32])> {
-        self.by_oid.get(&oid).map(|(name, args)| (*name, args.as_slice()))
-    }
-
-    /// The OIDs of a name.
-    pub fn named(&self, name: &str) -> &[u32] {
-        self.by_name.get(name).map_or(&[], Vec::as_slice)
-    }
-
-    /// Whether a name alone does not tell which one is meant. What Cairn adds to a name of PostgreSQL's does not count.
-    pub fn is_ambiguous(&self, name: &str) -> bool {
-        matches!(self.named(name), [first, second, ..] if (*first < FIRST_OID) == (*second < FIRST_OID))
-    }
-}
-
 /// The OID of the first function of a name.
 pub fn proc_oid(name: &str) -> Option<u32> {
     OF_FUNCTIONS.named(name).first().copied()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn signatures_are_unique() {
-        let mut known = std::collections::BTreeSet::new();
-        let mut oids = std::collections::BTreeSet::new();
-        for (oid, function) in super::all_functions() {
-            assert!(oid < super::FIRST_OID || oids.insert(oid), "list {} in oids.txt", function.name);
-            assert!(known.insert((function.name, function.args)), "{}{:?}", function.name, function.args);
-        }
-    }
 }

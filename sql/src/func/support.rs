@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use super::lookup_function;
-use crate::catalog::facts::{self, FUNCTIONS};
-use crate::types::TypeKind;
+use crate::types::facts::FUNCTIONS;
+use crate::types::{TypeKind, facts};
 
 /// PostgreSQL's type `internal`, which no value of SQL has.
 const INTERNAL: u32 = 2281;

@@ -4,14 +4,12 @@ use super::args::*;
 use super::array::{dimensions, string_to_array};
 use super::datetime::series;
 use crate::Result;
-use crate::catalog::system::partition;
 use crate::expr::EvalContext;
 use crate::interrupt;
-use crate::parse::keyword;
-use crate::types::TypeKind;
 use crate::types::builtin::{AnyArray, AnyElement, Bool, Int4, Int8, Text, Timestamp, TimestampTz};
 use crate::types::numeric::Numeric as Num;
 use crate::types::{Datum, timezone};
+use crate::types::{TypeKind, keyword};
 use crate::{SqlError, SqlState};
 
 /// The rows of a call.
@@ -33,7 +31,7 @@ pub struct TableFunction {
 
 impl TableFunction {
     /// A function of a signature.
-    pub(super) const fn new(
+    pub const fn new(
         name: &'static str,
         args: &'static [TypeKind],
         columns: &'static [(&'static str, TypeKind)],
@@ -70,7 +68,7 @@ pub fn all_table_functions() -> impl Iterator<Item = &'static TableFunction> {
         .chain(super::word::SETS)
         .chain(super::hstore::SETS)
         .chain(super::search::SETS)
-        .chain(super::rights::SETS)
+        .chain(super::registry::registered_table_functions())
         .chain(super::event::SETS)
         .chain(super::string::SETS.into_iter().flatten())
 }
@@ -131,17 +129,6 @@ static FUNCTIONS: &[TableFunction] = &[
     function!("pg_listening_channels", [], ["pg_listening_channels" Text], |c, _| {
         Ok(Box::new(c.session.listened_channels().into_iter().map(|channel| Ok(vec![Datum::text(channel)]))))
     }),
-    function!("pg_partition_ancestors", [TypeKind::Regclass], ["relid" TypeKind::Regclass], |c, a| {
-        let above = partition::ancestors(&partition_nodes(c), oid(&a[0]));
-        Ok(Box::new(above.into_iter().map(|node| Ok(vec![Datum::Oid(node.id)]))))
-    }),
-    function!("pg_partition_tree", [TypeKind::Regclass], ["relid" TypeKind::Regclass, "parentrelid" TypeKind::Regclass, "isleaf" TypeKind::Bool, "level" Int4], |c, a| {
-        let below = partition::tree(&partition_nodes(c), oid(&a[0]));
-        Ok(Box::new(below.into_iter().map(|(node, level)| {
-            let parent = node.parent.map_or(Datum::Null, Datum::Oid);
-            Ok(vec![Datum::Oid(node.id), parent, Datum::Bool(node.is_leaf), Datum::Int4(level)])
-        })))
-    }),
     function!("pg_get_keywords", [], ["word" Text, "catcode" TypeKind::InternalChar, "barelabel" TypeKind::Bool, "catdesc" Text, "baredesc" Text], |_, _| {
         let rows = keyword::all().into_iter().map(|(word, kind)| {
             let described = match kind {
@@ -179,11 +166,6 @@ static FUNCTIONS: &[TableFunction] = &[
 fn split(args: &[Datum]) -> Result<Rows> {
     let Datum::Array(list) = string_to_array(args)? else { return Ok(Box::new(std::iter::empty())) };
     Ok(Box::new((0..list.items.len()).map(move |i| Ok(vec![list.items[i].clone()]))))
-}
-
-/// What is in trees of partitions.
-fn partition_nodes(context: &EvalContext) -> Vec<partition::Node> {
-    context.session.catalog().map_or_else(Vec::new, |source| partition::nodes(&*source))
 }
 
 /// Time zones with their abbreviations, offsets and whether they have summer time, at a moment.

@@ -7,7 +7,8 @@ use num_traits::ToPrimitive;
 use super::args::*;
 use super::math::{division_by_zero, out_of_range};
 use super::table::TableFunction;
-use super::{Body, Builtin, CastContext};
+use super::{Body, Builtin};
+use crate::ast::CastContext;
 use crate::types::builtin::{
     Bool, Float4, Float8, Int2, Int4, Int8, MacAddr, MacAddr8, Money, PgLsn, PgSnapshot, Text, TxidSnapshot,
     Xid, Xid8,

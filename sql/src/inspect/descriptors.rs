@@ -15,8 +15,8 @@ use crate::Result;
 use crate::catalog::system::Row;
 use crate::catalog::system::definition::part_of_key;
 use crate::catalog::{IndexDesc, Oid, TableDesc, TypeForm, codec};
+use crate::expr::readable::readable;
 use crate::func::quote_literal;
-use crate::plan::readable::readable;
 use crate::storage::{ids, key};
 use crate::types::{Datum, TextContext, format_type};
 

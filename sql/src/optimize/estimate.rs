@@ -15,10 +15,11 @@ use crate::catalog::system::{CatalogSource, Rows, SystemView};
 use crate::catalog::{IndexDesc, Oid, TableDesc, TableStats};
 use crate::expr::program::evaluate_constant;
 use crate::expr::{EvalContext, Scalar};
-use crate::func::{Builtin, Comparison, like_prefix, regex_prefix};
+use crate::func::{Builtin, Comparison, like_prefix};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan};
 use crate::types::order::compare_f64;
+use crate::types::regexp::posix::regex_prefix;
 use crate::types::{Datum, Type, TypeKind, compare};
 
 /// Rows assumed of a table without statistics.

@@ -2,8 +2,8 @@
 
 use super::estimate::width;
 use crate::expr::Scalar;
+use crate::expr::deparse::{deparse, list_of};
 use crate::plan::OutputColumn;
-use crate::plan::deparse::{deparse, list_of};
 use crate::plan::physical::{
     Access, ApplyKind, JoinKind, KeyCondition, Node, Op, Pattern, RowSource, SortKey,
 };
@@ -170,7 +170,7 @@ fn parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<Detail>) {
         Op::FunctionScan { sources, .. } => {
             let names = sources.iter().map(|source| match source {
                 RowSource::Call { function, .. } => function.name,
-                RowSource::Routine { called, .. } => &called.desc.name,
+                RowSource::Routine { called, .. } => called.desc.name(),
                 RowSource::Value(Scalar::Call { function, .. }) | RowSource::Waits { function, .. } => {
                     function.name
                 }

@@ -6,8 +6,8 @@ use super::estimate::width;
 use super::explain::{Described, column_name, describe, start_cost};
 use crate::ast::DocumentFormat;
 use crate::catalog::TableDesc;
+use crate::expr::deparse::deparse;
 use crate::parse::quote_identifier;
-use crate::plan::deparse::deparse;
 use crate::plan::physical::{JoinKind, Node, Op};
 
 /// What was measured of an operator, by PostgreSQL's keys.

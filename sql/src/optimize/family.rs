@@ -9,12 +9,12 @@ use super::access::{Ordered, OrderedColumn, TableColumns, Wish, conjuncts, satis
 use super::conditions::{Finder, usable};
 use super::physical::Builder;
 use super::union::is_search;
+use crate::catalog::family::{Family, Part, Partitions};
 use crate::catalog::system::Rows;
 use crate::exec::chosen;
 use crate::expr::{EvalContext, Scalar};
 use crate::func::Comparison;
 use crate::plan::OutputColumn;
-use crate::plan::family::{Family, Part, Partitions};
 use crate::plan::logical::{self, Plan};
 use crate::plan::physical::{Access, Choice, JoinKind, KeyCondition, Node, Op, SortKey};
 use crate::types::{Datum, TextContext, TypeKind};

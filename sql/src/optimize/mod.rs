@@ -36,6 +36,7 @@ pub(crate) use walk::height;
 
 use std::cell::Cell;
 
+use crate::catalog::session::CatalogSession;
 use crate::plan::PlanSettings;
 use crate::plan::logical::Plan;
 use crate::plan::physical::{Node, Op};

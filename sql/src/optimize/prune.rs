@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 
 use super::walk::{for_each_reference, has_effects};
 use crate::expr::Scalar;
-use crate::plan::OutputColumn;
-use crate::plan::family::tells_table;
 use crate::plan::logical::{CommonTable, Op, Plan, ROW_MARKER, Subquery};
 use crate::plan::physical::{ApplyKind, JoinKind, Turn, WindowCall};
+use crate::plan::{OutputColumn, tells_table};
 
 /// Where old columns are in the new plan: `usize::MAX` for those that are gone.
 type Map = Vec<usize>;

@@ -2,10 +2,9 @@
 
 use super::Parser;
 use crate::ast::{
-    AlterAction, CheckConstraint, Constraint, CreateIndex, ExclusionConstraint, ForeignKey, Ident,
+    AlterAction, CheckConstraint, Conflict, Constraint, CreateIndex, ExclusionConstraint, ForeignKey, Ident,
     KeyConstraint, ObjectName, ReferentialAction,
 };
-use crate::catalog::Conflict;
 use crate::error::{Result, SqlError, SqlState};
 
 /// What may follow any constraint.

@@ -1,15 +1,14 @@
 //! CREATE, ALTER and DROP of aggregates, operators and casts.
 
+use super::Parser;
 use super::lex::Kind;
-use super::{Parser, keyword};
 use crate::ast::{
-    AggregateArgs, AlterOperator, Attribute, AttributeValue, CastBy, CreateAggregate, CreateCast,
-    CreateOperator, DropCast, DropOperator, OperatorChange, OperatorName, OperatorSignature, RoutineName,
-    RoutineType, Statement, TypeName,
+    AggregateArgs, AlterOperator, ArgMode, Attribute, AttributeValue, CastBy, CastContext, CreateAggregate,
+    CreateCast, CreateOperator, DropCast, DropOperator, OperatorChange, OperatorName, OperatorSignature,
+    RoutineName, RoutineType, Statement, TypeName,
 };
-use crate::catalog::routine::ArgMode;
 use crate::error::{Result, SqlError, SqlState};
-use crate::func::CastContext;
+use crate::types::keyword;
 
 impl Parser<'_> {
     /// `(name = value, …)`

@@ -2,8 +2,7 @@
 
 use super::Parser;
 use crate::Result;
-use crate::ast::{CreateEventTrigger, EventTriggerChange, EventTriggerStatement, Statement};
-use crate::catalog::TriggerState;
+use crate::ast::{CreateEventTrigger, EventTriggerChange, EventTriggerStatement, Statement, TriggerState};
 
 fn statement(statement: EventTriggerStatement) -> Statement {
     Statement::EventTrigger(Box::new(statement))

@@ -1,11 +1,12 @@
 //! Expressions, by precedence climbing.
 
 use super::lex::Kind;
-use super::{MAX_DEPTH, Parser, keyword, lex, too_complex};
+use super::{MAX_DEPTH, Parser, lex, too_complex};
 use crate::ast::{
     ChainLink, Expr, ExprKind, FunctionCall, Ident, LikeKind, Literal, ObjectName, OperatorName, TypeName,
 };
 use crate::error::{Result, SqlError, SqlState};
+use crate::types::keyword;
 
 /// Precedences, from weak to strong (PostgreSQL's documentation, 4.1.6).
 mod level {

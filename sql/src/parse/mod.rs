@@ -24,7 +24,6 @@ mod fingerprint;
 mod foreign;
 mod generic;
 mod grant;
-pub(crate) mod keyword;
 pub(crate) mod lex;
 mod namespace;
 mod partition;
@@ -42,14 +41,15 @@ mod window;
 
 use std::ops::Range;
 
+pub use crate::types::keyword::quote_identifier;
 pub use fingerprint::{Fingerprint, fingerprint, without_widths};
 pub use generic::without_constants;
-pub use keyword::quote_identifier;
 use smallvec::SmallVec;
 
 use crate::ast::{Expr, ExprKind, Ident, ObjectName, Query, Statement, TypeName};
 use crate::error::{Result, SqlError, SqlState};
 use crate::interrupt;
+use crate::types::keyword;
 use lex::{Kind, Token};
 use view::IntoClause;
 

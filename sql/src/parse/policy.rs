@@ -2,10 +2,9 @@
 
 use super::Parser;
 use crate::ast::{
-    AlterAction, AlterPolicy, CreatePolicy, DropPolicy, Expr, ObjectName, PolicyChange, RoleName,
-    RowSecurity, Statement,
+    AlterAction, AlterPolicy, CreatePolicy, DropPolicy, Expr, ObjectName, PolicyChange, PolicyCommand,
+    RoleName, RowSecurity, Statement,
 };
-use crate::catalog::PolicyCommand;
 use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {

@@ -1,13 +1,14 @@
 //! Queries and FROM.
 
+use super::Parser;
 use super::lex::{self, Kind, Token};
-use super::{Parser, keyword};
 use crate::ast::{
     Alias, CommonTable, CycleClause, Distinct, Expr, ExprKind, FunctionCall, GroupItem, Ident, JoinClause,
     JoinCondition, JoinType, LockWait, Locking, OrderItem, Query, QueryBody, RowLock, SearchClause, Select,
     SelectItem, SetLink, SetOperator, Statement, TableRef, TypeName,
 };
 use crate::error::{Result, SqlError, SqlState};
+use crate::types::keyword;
 
 /// Words that begin a query.
 const QUERY: &[&str] = &["select", "values", "with", "table"];

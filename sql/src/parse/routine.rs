@@ -1,15 +1,15 @@
 //! CREATE, ALTER and DROP of functions, procedures and triggers; DO and CALL.
 
+use super::Parser;
 use super::lex::Kind;
-use super::{Parser, keyword};
 use crate::ast::{
-    AlterAction, AlterRoutine, CreateRoutine, CreateTrigger, DoBlock, DropRoutine, DropTrigger, Ident,
-    ObjectName, ReturnType, RoutineArg, RoutineBody, RoutineChange, RoutineKind, RoutineName, RoutineOptions,
-    RoutineType, SettingValue, Statement, SwitchTriggers, TriggerSelection,
+    AlterAction, AlterRoutine, ArgMode, CreateRoutine, CreateTrigger, DoBlock, DropRoutine, DropTrigger,
+    Ident, ObjectName, ReturnType, RoutineArg, RoutineBody, RoutineChange, RoutineKind, RoutineName,
+    RoutineOptions, RoutineType, SettingValue, Statement, SwitchTriggers, TriggerSelection, TriggerState,
+    TriggerTiming,
 };
-use crate::catalog::routine::ArgMode;
-use crate::catalog::trigger::{TriggerState, TriggerTiming};
 use crate::error::{Result, SqlError, SqlState};
+use crate::types::keyword;
 
 /// Types of several words, with the second: their first word is no argument's name.
 const TWO_WORDS: &[(&str, &[&str])] = &[

@@ -1,8 +1,7 @@
 //! CREATE RULE and DROP RULE.
 
 use super::Parser;
-use crate::ast::{CreateRule, DropRule, RenameMember, Statement};
-use crate::catalog::RuleEvent;
+use crate::ast::{CreateRule, DropRule, RenameMember, RuleEvent, Statement};
 use crate::{Result, SqlError};
 
 impl Parser<'_> {

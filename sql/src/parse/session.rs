@@ -1,6 +1,6 @@
 //! Transactions, settings, EXPLAIN, prepared statements, cursors, maintenance.
 
-use cairn_txn::LockStrength;
+use cairn_txn_types::LockStrength;
 
 use super::Parser;
 use super::lex::Kind;
@@ -9,8 +9,8 @@ use crate::ast::{
     Movement, Prepare, Set, SetConstraints, Statement, TendedTable, TransactionModes, Vacuum,
 };
 use crate::error::{Result, SqlError, SqlState};
-use crate::types::TextContext;
 use crate::types::interval::{self, field};
+use crate::types::{TextContext, keyword};
 
 impl Parser<'_> {
     /// BEGIN, COMMIT, ROLLBACK, SAVEPOINT and their kin.
@@ -166,7 +166,7 @@ impl Parser<'_> {
     }
 
     pub(super) fn setting_name(&mut self) -> Result<String> {
-        let mut name = self.ident_if(super::keyword::is_column_name)?.name;
+        let mut name = self.ident_if(keyword::is_column_name)?.name;
         while self.eat(".")? {
             name.push('.');
             name.push_str(&self.label()?.name);
@@ -207,8 +207,8 @@ impl Parser<'_> {
                 }
                 _ => Ok(p
                     .ident_if(|word| {
-                        super::keyword::is_column_name(word)
-                            || super::keyword::is_function_name(word)
+                        keyword::is_column_name(word)
+                            || keyword::is_function_name(word)
                             || ["on", "true", "false"].iter().any(|w| word.eq_ignore_ascii_case(w))
                     })?
                     .name),

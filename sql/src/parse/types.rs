@@ -1,10 +1,10 @@
 //! Type names.
 
 use super::Parser;
-use super::keyword;
 use super::lex::Kind;
 use crate::ast::TypeName;
 use crate::error::{Result, SqlError, SqlState};
+use crate::types::keyword;
 use crate::types::modifier::{FIELDS, FULL_PRECISION};
 
 impl Parser<'_> {

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use super::OutputColumn;
-use super::family::Family;
 use super::physical::{
     AggregateCall, ApplyKind, Assignment, Branch, JoinKind, MergeClause, OnConflict, RowSource, SortKey,
     Turn, WindowCall,
 };
 use crate::ast::{LockWait, RowLock};
 use crate::catalog::TableDesc;
+use crate::catalog::family::Family;
 use crate::catalog::system::SystemView;
 use crate::expr::Scalar;
 use crate::func::Builtin;

@@ -6,14 +6,11 @@
 //! types, search path, settings that the planner reads, [`CatalogReader::version`]).
 
 pub mod aggregate;
-pub mod deparse;
-pub mod family;
 pub mod logical;
 pub mod needs;
 pub mod physical;
 pub mod plain;
 pub mod print;
-pub mod readable;
 mod rules;
 mod utility;
 pub mod variables;
@@ -21,7 +18,6 @@ pub mod variables;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use family::Family;
 use needs::Needs;
 pub use rules::{Moment, PolicyCheck, Reference, Referrer, Rules, TableRules};
 pub use utility::{
@@ -33,6 +29,7 @@ pub use variables::Variables;
 use crate::Result;
 use crate::ast::{Execute, Expr, Statement};
 use crate::bind::{Binder, Bound, Changes};
+use crate::catalog::family::{Family, TABLE_OID};
 use crate::catalog::{CatalogReader, Oid, TableDesc};
 use crate::expr::{EvalContext, Scalar};
 use crate::expr::{SequenceRef, collect_sequences};
@@ -447,4 +444,9 @@ pub fn bind_arguments(
     settings: &PlanSettings,
 ) -> Result<Vec<Scalar>> {
     Binder::new(catalog, settings, &[]).arguments(execute, types)
+}
+
+/// Whether rows of a table that are to be changed come with the OIDs of their tables behind their keys: those of a family.
+pub fn tells_table(schema: &[OutputColumn], table: &TableDesc) -> bool {
+    schema.get(table.columns.len() + 1).is_some_and(|column| column.source == (table.id, TABLE_OID))
 }

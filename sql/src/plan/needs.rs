@@ -41,7 +41,7 @@ impl Needs {
     pub fn add_functions(&mut self, by: Oid, value: &Scalar) {
         value.any(&mut |scalar| {
             if let Scalar::Routine { called, .. } = scalar {
-                self.add(by, called.desc.id, Rights::EXECUTE);
+                self.add(by, called.desc.id(), Rights::EXECUTE);
             }
             false
         });

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use super::OutputColumn;
 use super::aggregate::{AggregateFunction, DefinedAggregate};
-use super::family::Family;
 use crate::ast::{Frame, LockWait, RowLock};
 use crate::catalog::TableDesc;
+use crate::catalog::family::Family;
 use crate::expr::{Called, Scalar};
 use crate::func::Comparison;
 use crate::storage::inverted::Search;

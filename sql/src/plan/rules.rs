@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::family::Family;
 use super::needs::Needs;
 use super::physical::{Access, Assignment, Branch, Node};
+use crate::catalog::family::Family;
 use crate::catalog::{ForeignKeyDesc, Oid, TableDesc, TriggerDesc};
 use crate::expr::Scalar;
 

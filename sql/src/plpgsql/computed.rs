@@ -14,6 +14,8 @@ use super::{
 };
 use crate::ast::Expr;
 use crate::catalog::FIRST_USER_OID;
+use crate::catalog::routine::CalledRoutine;
+use crate::expr::routine::{ComputedBody, Evaluate};
 use crate::expr::{Called, EvalContext, Scalar};
 use crate::plan::variables::Variables;
 use crate::types::{Datum, Repr, TextContext, Type, TypeKind, text_of};
@@ -37,9 +39,6 @@ pub struct Body {
 
 /// Binds an expression over some variables, as it is wanted.
 pub type Bind<'a> = &'a dyn Fn(&Expr, Variables, Option<Wanted>) -> Option<Scalar>;
-
-/// Evaluates a fragment.
-pub type Evaluate<'a> = &'a dyn Fn(usize, &EvalContext) -> Result<Datum>;
 
 /// A call at work.
 struct Call<'a> {
@@ -72,6 +71,16 @@ fn takes_types(source: &str) -> bool {
     let is_type =
         |rest: &str| rest.trim_start().get(..4).is_some_and(|word| word.eq_ignore_ascii_case("type"));
     source.split('%').skip(1).any(is_type)
+}
+
+impl ComputedBody for Body {
+    fn expressions(&self) -> &BTreeMap<usize, Scalar> {
+        &self.values
+    }
+
+    fn execute(&self, args: Vec<Datum>, eval: EvalContext, evaluate: Evaluate<'_>) -> Result<Datum> {
+        self.call(args, eval, evaluate)
+    }
 }
 
 impl Body {

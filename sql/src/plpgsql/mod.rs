@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use crate::ast::{Expr, ExprKind, Statement};
 use crate::bind::Binder;
-use crate::catalog::routine::{ArgDesc, Language};
+use crate::catalog::routine::{ArgDesc, CalledRoutine, Language};
 use crate::catalog::{Bindings, Oid, RoutineDesc, TableDesc};
 use crate::expr::Called;
 use crate::plan::variables::{Variable, Variables};
@@ -385,8 +385,8 @@ impl Code {
         };
         let types: Vec<String> = called.routine().inputs().map(shown_type).collect();
         match self.is_sql {
-            true => format!("SQL function \"{}\"", called.desc.name),
-            false => format!("PL/pgSQL function {}({})", called.desc.name, types.join(",")),
+            true => format!("SQL function \"{}\"", called.desc.name()),
+            false => format!("PL/pgSQL function {}({})", called.desc.name(), types.join(",")),
         }
     }
 
@@ -570,7 +570,7 @@ pub fn compile_called(binder: &Binder<'_>, called: &Called, others: Vec<Slot>) -
     let result = if routine.is_event_trigger() { Type::new(TypeKind::Void) } else { called.result };
     let around = Surroundings {
         binder,
-        name: &called.desc.name,
+        name: called.desc.name(),
         args: arguments(binder, called),
         others,
         result: Some((result, routine.result.domain)),
@@ -591,7 +591,7 @@ pub fn compile_called(binder: &Binder<'_>, called: &Called, others: Vec<Slot>) -
 
 /// Returns the arguments of a SQL routine as the variables that its statements see.
 pub fn argument_variables(binder: &Binder<'_>, called: &Called) -> Variables {
-    let code = sql::with_arguments(&called.desc.name, arguments(binder, called));
+    let code = sql::with_arguments(called.desc.name(), arguments(binder, called));
     code.variables(0, |slot| (code.slots[slot].ty, code.slots[slot].fields.clone()))
 }
 

@@ -9,7 +9,6 @@ use super::Session;
 use crate::ast::Ident;
 use crate::catalog::{Oid, TableDesc, TableStats, store};
 use crate::ddl::{column_position, object_lock};
-use crate::expr::SessionView;
 use crate::statistics::sample::Sample;
 use crate::statistics::{Activity, TableKey};
 use crate::storage::key;

@@ -15,9 +15,9 @@ use prost::Message;
 
 use super::past::catalog_of_rights;
 use super::view::View;
-use super::{ConnectionInfo, Encryption, SessionEntry, SqlNode};
+use super::{SessionEntry, SqlNode};
 use crate::catalog::{Oid, oids};
-use crate::expr::SessionView;
+use crate::expr::{ConnectionInfo, Encryption, SessionView};
 use crate::role::{Role, Roles, denied};
 use crate::types::network::Inet;
 use crate::{Result, SqlError, SqlState};

@@ -68,12 +68,12 @@ use crate::copy::CopyIn;
 use crate::ddl::SchemaChanges;
 use crate::exec::direct::Scratch;
 use crate::exec::spill::TempSpace;
+use crate::expr::ConnectionInfo;
 use crate::notify::listeners::Listener;
 use crate::parse;
 use crate::plan::OutputColumn;
 use crate::role::Role;
 use crate::types::encoding::Encoding;
-use crate::types::network::Inet;
 use crate::types::{Datum, TextContext, Type};
 use crate::{Result, SqlError, SqlState};
 
@@ -208,28 +208,6 @@ pub enum Outcome {
     Done,
     /// COPY FROM STDIN has begun: call `copy_data` …, then `copy_done` or `copy_fail`.
     CopyIn,
-}
-
-/// A client's connection, for those who ask.
-#[derive(Clone, Debug)]
-pub struct ConnectionInfo {
-    /// Its address and port.
-    pub client: (Inet, u16),
-    /// Those of the node that it has come to.
-    pub server: (Inet, u16),
-    /// How it is encrypted; `None`: not.
-    pub encryption: Option<Encryption>,
-}
-
-/// How a connection is encrypted.
-#[derive(Clone, Debug)]
-pub struct Encryption {
-    /// `TLSv1.3`
-    pub version: String,
-    /// Name of the algorithms.
-    pub cipher: String,
-    /// Whom the client's certificate names.
-    pub client: Option<String>,
 }
 
 /// Identity of a client, from its startup message.

@@ -17,7 +17,6 @@ use cairn_kv::Timestamp;
 use cairn_txn::{CancelToken, Db, LockEntry, Txn, TxnOptions, Watch, unless_canceled};
 use parking_lot::{Mutex, RwLock};
 
-use super::ConnectionInfo;
 use super::conflict::Changes;
 use super::elsewhere::Elsewhere;
 use super::figures::Figures;
@@ -30,6 +29,7 @@ use crate::catalog::store::{self, system_key};
 use crate::catalog::{Catalog, FIRST_USER_OID, Oid};
 use crate::ddl::SchemaChanges;
 use crate::exec::spill;
+use crate::expr::ConnectionInfo;
 use crate::inspect::Inspected;
 use crate::notify::listeners::{Listeners, follow_for_ever};
 use crate::statistics::StatisticsCache;

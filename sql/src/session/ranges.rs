@@ -20,7 +20,6 @@ use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
 use crate::catalog::{IndexColumn, Oid, TableDesc, oids};
 use crate::ddl::object_lock;
-use crate::expr::SessionView;
 use crate::inspect::objects::Objects;
 use crate::plan::OutputColumn;
 use crate::plan::needs::Needs;

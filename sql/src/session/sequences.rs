@@ -16,7 +16,6 @@ use super::Session;
 use super::view::{Effects, View};
 use crate::Result;
 use crate::catalog::{Oid, SequenceDesc};
-use crate::expr::SessionView;
 
 /// A session's view of sequences. All keys are [`SequenceDesc::state`].
 #[derive(Debug, Default)]

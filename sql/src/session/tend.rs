@@ -13,7 +13,6 @@ use crate::ast::{Analyze, Ident, ObjectName, Reindex, ReindexTarget, TendedTable
 use crate::catalog::cache::CatalogView;
 use crate::catalog::{CatalogReader, IndexDesc, Oid, TableDesc};
 use crate::ddl::{garbage, object_lock};
-use crate::expr::SessionView;
 use crate::plan::Utility;
 use crate::role::denied;
 use crate::statistics::Activity;

@@ -20,23 +20,21 @@ use super::transaction::Transaction;
 use super::view::View;
 use super::{Event, Firing, Outcome, ResultSink, Session, Severity, SqlNode, Work};
 use crate::ast::{
-    AlterAction, AlterWord, ColumnStorage, Constraint, DiscardTarget, EventTriggerStatement, ReindexTarget,
-    RoleStatement, RoutineChange, RoutineKind, Set, TransactionModes, Truncate,
+    AlterAction, AlterWord, ColumnStorage, CommandEvent, Constraint, DiscardTarget, EventTriggerStatement,
+    ReindexTarget, RoleStatement, RoutineChange, RoutineKind, Set, TransactionModes, TriggerTiming, Truncate,
 };
 use crate::catalog::cache::CatalogView;
-use crate::catalog::event_trigger::CommandEvent;
 use crate::catalog::privilege::Rights;
-use crate::catalog::trigger::TriggerTiming;
 use crate::catalog::{CatalogReader, Oid, RelationKind, TableDesc, TriggerDesc, oids};
 use crate::copy::{self, Calling, CopyIn};
 use crate::ddl::builder::Filling;
 use crate::ddl::{Ddl, SchemaChanges};
 use crate::exec::{Memory, Meters};
 use crate::expr::EvalContext;
+use crate::expr::readable::readable;
 use crate::interrupt;
 use crate::notify::listeners::Change;
 use crate::plan::needs::Needs;
-use crate::plan::readable::readable;
 use crate::plan::{BoundCopy, CopyTarget, ExplainOptions, Planned, QueryPlan, Utility, plan_view};
 use crate::role::denied;
 use crate::types::Datum;

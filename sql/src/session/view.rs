@@ -9,7 +9,6 @@ use cairn_txn::sequence::Sequence;
 use cairn_txn::{CancelToken, LockEntry, Txn, TxnError, TxnOptions};
 use parking_lot::Mutex;
 
-use super::ConnectionInfo;
 use super::advisory::Advisory;
 use super::constraints::Timing;
 use super::drawn::{Drawn, Origin};
@@ -30,7 +29,7 @@ use crate::catalog::sequence::{SequenceState, exhausted, read_positions};
 use crate::catalog::system::{CatalogSource, CursorEntry};
 use crate::catalog::{Catalog, Oid, SequenceDesc, TableDesc};
 use crate::exec::large_object::OpenObjects;
-use crate::expr::SessionView;
+use crate::expr::{ConnectionInfo, ServiceRequest, SessionView};
 use crate::func::{Told, Wait};
 use crate::notify::Message;
 use crate::notify::listeners::Listener;
@@ -315,7 +314,26 @@ impl View {
     }
 }
 
+impl View {
+    /// Returns the options for auxiliary transactions, which share the session's lock timeout and
+    /// cancellation.
+    pub(super) fn beside(&self) -> TxnOptions {
+        TxnOptions {
+            session: self.id.into(),
+            cancel: self.cancel.clone(),
+            lock_timeout: self.settings.timeout("lock_timeout"),
+            ..TxnOptions::default()
+        }
+    }
+}
+
 impl SessionView for View {
+    fn provide(&self, request: &mut ServiceRequest<'_>) {
+        request.provide_with::<Arc<dyn CatalogSource>>(|| Arc::new(Source::of(self)));
+        request.provide_with::<TxnOptions>(|| self.beside());
+        request.provide_with::<Arc<Mutex<OpenObjects>>>(|| self.effects.lock().objects.clone());
+    }
+
     fn with_role(&self, role: Oid) -> Option<Arc<dyn SessionView>> {
         if self.acting.current.id == role {
             return None;
@@ -399,15 +417,6 @@ impl SessionView for View {
         self.id as i32
     }
 
-    fn beside(&self) -> TxnOptions {
-        TxnOptions {
-            session: self.id.into(),
-            cancel: self.cancel.clone(),
-            lock_timeout: self.settings.timeout("lock_timeout"),
-            ..TxnOptions::default()
-        }
-    }
-
     fn reload(&self) -> Result<()> {
         let roles = &catalog_of_rights(&self.node, &self.catalog).roles;
         if !self.acting.as_of(roles).current.is_superuser {
@@ -440,10 +449,6 @@ impl SessionView for View {
         self.effects.lock().told.clone()
     }
 
-    fn open_objects(&self) -> Option<Arc<Mutex<OpenObjects>>> {
-        Some(self.effects.lock().objects.clone())
-    }
-
     fn connection(&self) -> Option<Arc<ConnectionInfo>> {
         self.node.connection_of(self.id)
     }
@@ -467,10 +472,6 @@ impl SessionView for View {
         let (name, value) = (name.to_owned(), value.map(str::to_owned));
         self.effects.lock().settings.push(SettingChange { name, value, local, shown: shown.clone() });
         Ok(shown)
-    }
-
-    fn catalog(&self) -> Option<Arc<dyn CatalogSource>> {
-        Some(Arc::new(Source::of(self)))
     }
 
     fn wait<'a>(&'a self, wait: Wait, args: &'a [Datum]) -> BoxFuture<'a, Result<Datum>> {

@@ -115,7 +115,7 @@ impl TableLayout {
                 shared: index
                     .columns
                     .iter()
-                    .take_while(|column| column.conflict == crate::catalog::Conflict::Equal)
+                    .take_while(|column| column.conflict == crate::ast::Conflict::Equal)
                     .count(),
                 nulls_are_equal: index.nulls_not_distinct,
                 inverted,

@@ -5,7 +5,6 @@
 //! secondary entry's value is empty, or (unique, no NULLs: R2) the row's encoded primary key. An inverted index has an
 //! entry for each of a row's terms, a byte string that stands for the columns.
 
-pub mod check;
 pub mod entries;
 pub mod entry;
 pub mod inverted;

@@ -156,7 +156,7 @@ pub struct TextContext {
     pub transaction_time: i64,
     /// Catalog names, where there is a catalog.
     pub names: Option<Arc<dyn ObjectNames>>,
-    /// Labels of enum types go by their places ([`crate::plan::readable`]).
+    /// Labels of enum types go by their places ([`crate::expr::readable`]).
     pub is_stored: bool,
 }
 

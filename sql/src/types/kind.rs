@@ -85,6 +85,7 @@ pub enum Repr {
 }
 
 /// A pattern: the representations that are UTF-8, which rows and columns hold as it is.
+#[macro_export]
 macro_rules! text_repr {
     () => {
         $crate::types::Repr::Text
@@ -96,7 +97,7 @@ macro_rules! text_repr {
             | $crate::types::Repr::Search
     };
 }
-pub(crate) use text_repr;
+pub use text_repr;
 
 impl Repr {
     const ALL: [Repr; 36] = [

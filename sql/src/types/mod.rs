@@ -13,6 +13,7 @@ pub mod context;
 pub mod datetime;
 pub mod domain;
 pub mod encoding;
+pub mod facts;
 pub mod float;
 pub mod geometry;
 pub mod hstore;
@@ -21,6 +22,7 @@ pub mod json;
 pub mod jsonb;
 pub mod jsonpath;
 pub mod key;
+pub mod keyword;
 pub mod kind;
 pub mod labels;
 pub mod letters;
@@ -32,10 +34,12 @@ pub mod network;
 pub mod numeric;
 pub mod order;
 pub mod partition_hash;
-mod procedure;
+pub mod procedure;
 pub mod range;
 pub mod record;
+pub mod regexp;
 pub mod search;
+pub mod search_order;
 pub mod snapshot;
 pub mod text;
 pub mod timezone;
@@ -49,7 +53,7 @@ pub use binary::{read_binary, write_binary};
 pub use builtin::Category;
 pub use context::{ObjectNames, TextContext};
 pub use domain::Domain;
-pub(crate) use kind::text_repr;
+pub use kind::text_repr;
 pub use kind::{Repr, TypeKind};
 pub use labels::{Label, Labels};
 pub use name::{bare_name, format_type, type_by_name};
@@ -257,3 +261,6 @@ impl Datum {
         }
     }
 }
+
+/// OID of a catalog object. Table and index ids are OIDs too; both are key prefixes.
+pub type Oid = u32;

@@ -50,7 +50,7 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
             counted(x, kind).cmp(&counted(y, kind))
         }
         (Text(_), Text(_)) if matches!(kind, TypeKind::TsVector | TypeKind::TsQuery) => {
-            crate::func::compare_search(a, b, kind)
+            crate::types::search_order::compare_search(a, b, kind)
         }
         (Text(x), Text(y)) => x.cmp(y),
         (Bool(x), Bool(y)) => x.cmp(y),

@@ -1,9 +1,11 @@
 //! `regprocedure`, `regoper` and `regoperator`: functions and operators told by name and arguments.
 
+use std::collections::BTreeMap;
+use std::sync::{LazyLock, OnceLock};
+
+use super::facts::{self, Names};
+use super::keyword::quote_identifier;
 use super::{TextContext, TypeKind, name};
-use crate::catalog::facts;
-use crate::func::{OF_FUNCTIONS, OF_OPERATORS};
-use crate::parse::quote_identifier;
 use crate::{Result, SqlError, SqlState};
 
 /// The text form.
@@ -20,7 +22,7 @@ pub fn show(oid: u32, kind: TypeKind, context: &TextContext) -> Option<String> {
         return Some(if kind == TypeKind::Regoper { name } else { format!("{name}({})", args.join(",")) });
     }
     let is_function = matches!(kind, TypeKind::Regproc | TypeKind::Regprocedure);
-    let all = if is_function { &*OF_FUNCTIONS } else { &*OF_OPERATORS };
+    let all = if is_function { builtins().functions } else { builtins().operators };
     let (name, args) = all.get(oid)?;
     let shown = if is_function { quote_identifier(name) } else { name.to_owned() };
     if matches!(kind, TypeKind::Regproc | TypeKind::Regoper) {
@@ -66,7 +68,7 @@ pub fn parse(text: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
         }
     }
     let name = name.strip_prefix("pg_catalog.").unwrap_or(name).trim_matches('"');
-    let all = if is_function { &*OF_FUNCTIONS } else { &*OF_OPERATORS };
+    let all = if is_function { builtins().functions } else { builtins().operators };
     let takes = |oid: &u32| {
         args.as_ref().is_none_or(|args| all.get(*oid).is_some_and(|(_, types)| types == args.as_slice()))
     };
@@ -95,4 +97,61 @@ fn arguments(text: &str, context: &TextContext) -> Result<Vec<u32>> {
         None => Err(SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{arg}\" does not exist"))),
     };
     written.map(kind).collect()
+}
+
+/// Functions or operators, as `regproc` and its like tell them: PostgreSQL's and then Cairn's own.
+pub struct Signatures {
+    by_oid: BTreeMap<u32, (&'static str, Vec<u32>)>,
+    by_name: BTreeMap<&'static str, Vec<u32>>,
+}
+
+impl Signatures {
+    pub fn new(theirs: &Names, own: Vec<(u32, &'static str, Vec<u32>)>) -> Signatures {
+        let mut all = Signatures { by_oid: BTreeMap::new(), by_name: BTreeMap::new() };
+        for (oid, name, args) in theirs.all().map(|one| (one.oid, one.name, one.args.clone())).chain(own) {
+            all.by_name.entry(name).or_default().push(oid);
+            all.by_oid.insert(oid, (name, args));
+        }
+        all
+    }
+
+    /// The name and the argument types of an OID.
+    pub fn get(&self, oid: u32) -> Option<(&'static str, &[u32])> {
+        self.by_oid.get(&oid).map(|(name, args)| (*name, args.as_slice()))
+    }
+
+    /// The OIDs of a name.
+    pub fn named(&self, name: &str) -> &[u32] {
+        self.by_name.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a name alone does not tell which one is meant. What Cairn adds to a name of PostgreSQL's does not count.
+    pub fn is_ambiguous(&self, name: &str) -> bool {
+        matches!(self.named(name), [first, second, ..] if (*first < FIRST_OID) == (*second < FIRST_OID))
+    }
+}
+
+/// Functions that core PostgreSQL lacks have OIDs from here on; see `own_oid`.
+pub const FIRST_OID: u32 = 8_000;
+
+/// The built-in functions and operators.
+#[derive(Clone, Copy)]
+pub struct BuiltinSignatures {
+    pub functions: &'static LazyLock<Signatures>,
+    pub operators: &'static LazyLock<Signatures>,
+}
+
+static REGISTERED: OnceLock<BuiltinSignatures> = OnceLock::new();
+
+/// Makes the signatures of the function registry known to type input and output. Only the first
+/// call has an effect.
+pub fn register(signatures: BuiltinSignatures) {
+    REGISTERED.get_or_init(|| signatures);
+}
+
+/// Returns the registered signatures, or only those of core PostgreSQL before [`register`].
+pub(super) fn builtins() -> BuiltinSignatures {
+    static FUNCTIONS: LazyLock<Signatures> = LazyLock::new(|| Signatures::new(&facts::FUNCTIONS, Vec::new()));
+    static OPERATORS: LazyLock<Signatures> = LazyLock::new(|| Signatures::new(&facts::OPERATORS, Vec::new()));
+    REGISTERED.get().copied().unwrap_or(BuiltinSignatures { functions: &FUNCTIONS, operators: &OPERATORS })
 }

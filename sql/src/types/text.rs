@@ -416,9 +416,10 @@ fn parse_reg(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> 
             let users = names.map_or(Vec::new(), |names| names.routines_named(schema, object));
             // PostgreSQL's own functions are in pg_catalog; those of extensions may be in any schema.
             let is_elsewhere = schema.is_some_and(|schema| schema != "pg_catalog")
-                && crate::catalog::facts::FUNCTIONS.named(object).next().is_some();
-            match (crate::func::proc_oid(object).filter(|_| !is_elsewhere), users.as_slice()) {
-                (Some(oid), []) if !crate::func::OF_FUNCTIONS.is_ambiguous(object) => Ok(oid),
+                && crate::types::facts::FUNCTIONS.named(object).next().is_some();
+            let builtins = super::procedure::builtins().functions;
+            match (builtins.named(object).first().copied().filter(|_| !is_elsewhere), users.as_slice()) {
+                (Some(oid), []) if !builtins.is_ambiguous(object) => Ok(oid),
                 (None, [(oid, _)]) => Ok(*oid),
                 (None, []) => {
                     undefined(SqlState::UNDEFINED_FUNCTION, format!("function \"{text}\" does not exist"))
@@ -513,4 +514,16 @@ fn parse_uuid(input: &str) -> Option<[u8; 16]> {
         }
     }
     bytes.next().is_none().then_some(value)
+}
+
+/// Largest text a function builds (PostgreSQL's limit of a value).
+pub const MAX_TEXT: usize = 0x3fff_ffff;
+
+pub fn too_large() -> SqlError {
+    SqlError::new(SqlState::PROGRAM_LIMIT, "requested length too large")
+}
+
+/// Fails where a text has become too long.
+pub fn check_length(bytes: usize) -> Result<()> {
+    if bytes > MAX_TEXT { Err(too_large()) } else { Ok(()) }
 }

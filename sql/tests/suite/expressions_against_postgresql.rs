@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql::ast::CastContext;
 use cairn_sql::expr::{EvalContext, Program, Scalar};
-use cairn_sql::func::{self, Builtin, CastContext, CastMethod};
+use cairn_sql::func::{self, Builtin, CastMethod};
 use cairn_sql::types::{
     Category, Datum, TextContext, Type, TypeKind, modifier, name, parse_text, text_of, timezone,
 };

@@ -10,8 +10,8 @@ use crate::sink::Rows;
 use crate::world::{Fate, Seeded, Tasks};
 use cairn_kv::seam::Runtime;
 use cairn_sql::SqlState;
+use cairn_sql::check::check_tables;
 use cairn_sql::session::{Session, SqlNode};
-use cairn_sql::storage::check::check_tables;
 
 const JOBS: i64 = 30;
 const WORKERS: u64 = 6;

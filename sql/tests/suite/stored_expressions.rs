@@ -2,9 +2,9 @@
 
 use crate::support::TestCatalog;
 use cairn_sql::expr::Scalar;
+use cairn_sql::expr::deparse::deparse;
 use cairn_sql::func::{self, Body, Builtin, CastMethod, Volatility};
 use cairn_sql::parse::parse;
-use cairn_sql::plan::deparse::deparse;
 use cairn_sql::plan::physical::Op;
 use cairn_sql::plan::{PlanSettings, Planned, Utility, plan};
 use cairn_sql::types::{Datum, Type, TypeKind};

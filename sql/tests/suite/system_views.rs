@@ -9,7 +9,7 @@ use cairn_sql::catalog::system::{
     constraint_oid, definition, lookup,
 };
 use cairn_sql::catalog::{ColumnDesc, IndexColumn, IndexDesc, RelationKind, SequenceDesc, TableDesc, oids};
-use cairn_sql::expr::{EvalContext, SessionView};
+use cairn_sql::expr::{EvalContext, ServiceRequest, SessionView};
 use cairn_sql::func;
 use cairn_sql::session::settings::{Context, Described};
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, modifier, parse_text, text_of};
@@ -179,8 +179,8 @@ impl SessionView for SampleSession {
         None
     }
 
-    fn catalog(&self) -> Option<Arc<dyn CatalogSource>> {
-        Some(Arc::new(Sample))
+    fn provide(&self, request: &mut ServiceRequest<'_>) {
+        request.provide_with::<Arc<dyn CatalogSource>>(|| Arc::new(Sample));
     }
 }
 

@@ -42,14 +42,11 @@ use crate::gateway::buffer::Values;
 use crate::gateway::held_locks::{HeldLock, Seen, needed_for};
 use crate::gateway::read_set::ReadSet;
 use crate::wire::NodeId;
-use crate::{CancelToken, Isolation, TxnError};
+use crate::{CONCURRENT_UPDATE, CancelToken, Isolation, TxnError};
 
 /// Who has waited so often for others' latches locks what they had: where some are always at work, many keys are never free
 /// together.
 const PATIENT_WAITS: usize = 8;
-
-/// Why a transaction has failed that wants to change what others have changed, in PostgreSQL's words.
-pub const CONCURRENT_UPDATE: &str = "could not serialize access due to concurrent update";
 
 /// What identifies a transaction in what it writes.
 #[derive(Clone, Debug)]

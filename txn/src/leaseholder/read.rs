@@ -10,7 +10,7 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::block::{self, Block, Row as BlockRow};
 use cairn_kv::mvcc::{self, Gaps, LockValue, RowVisitor, Scanner, SeqNum, Strength, TxnId};
 use cairn_kv::version::{in_span, physical_end};
-use cairn_kv::{Error as KvError, Timestamp, injected};
+use cairn_kv::{Timestamp, injected};
 
 use super::admit::behind;
 use super::intent_holder::IntentHolder;
@@ -523,15 +523,4 @@ pub fn merge<'a>(
     // Behind the last key of the span there is nothing left to do.
     let resume = resume.filter(|at| if reverse { at > start } else { end.is_empty() || at < end });
     Ok(Chunk { rows, resume })
-}
-
-impl From<KvError> for TxnError {
-    fn from(error: KvError) -> TxnError {
-        match error {
-            KvError::BelowGcThreshold { read_ts, threshold } => {
-                TxnError::SnapshotTooOld { read_ts, threshold }
-            }
-            error => TxnError::Storage(error),
-        }
-    }
 }

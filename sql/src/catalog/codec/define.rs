@@ -3,11 +3,11 @@
 use prost::Message;
 
 use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
+use crate::ast::CastContext;
 use crate::catalog::aggregate::{AggregateDesc, Transition};
 use crate::catalog::cast::{CastDesc, Conversion};
 use crate::catalog::function_ref::FunctionRef;
 use crate::catalog::operator::OperatorDesc;
-use crate::func::CastContext;
 use crate::types::TypeKind;
 use crate::{Result, SqlError};
 

@@ -3,7 +3,8 @@
 use prost::Message;
 
 use super::{Renumbering, StoredView, corrupt};
-use crate::catalog::{PolicyCommand, PolicyDesc, ViewDesc};
+use crate::ast::PolicyCommand;
+use crate::catalog::{PolicyDesc, ViewDesc};
 use crate::{Result, SqlError};
 
 #[derive(Clone, PartialEq, Message)]

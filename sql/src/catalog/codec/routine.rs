@@ -7,9 +7,10 @@ use prost::Message;
 use super::bindings::StoredBindings;
 use super::define::StoredAggregate;
 use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
-use crate::catalog::event_trigger::{CommandEvent, EventTriggerDesc};
-use crate::catalog::routine::{ArgDesc, ArgMode, Language, ResultDesc, RoutineDesc};
-use crate::catalog::trigger::{TriggerDesc, TriggerState, TriggerTiming};
+use crate::ast::{ArgMode, CommandEvent, TriggerState, TriggerTiming};
+use crate::catalog::event_trigger::EventTriggerDesc;
+use crate::catalog::routine::{ArgDesc, Language, ResultDesc, RoutineDesc};
+use crate::catalog::trigger::TriggerDesc;
 use crate::func::Volatility;
 use crate::{Result, SqlError};
 

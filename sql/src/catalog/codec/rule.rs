@@ -7,8 +7,9 @@ use prost::Message;
 use super::bindings::StoredBindings;
 use super::{Renumbering, corrupt};
 use crate::SqlError;
+use crate::ast::RuleEvent;
+use crate::catalog::RuleDesc;
 use crate::catalog::dependency::{ObjectRef, Part};
-use crate::catalog::{RuleDesc, RuleEvent};
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct StoredRule {

@@ -6,7 +6,7 @@ pub use crate::types::Datum;
 pub use crate::types::builtin::*;
 pub use crate::types::{Repr, TypeKind};
 
-use crate::catalog::facts::Fact;
+use crate::types::facts::Fact;
 use crate::types::{TextContext, Type, collation, parse_text};
 
 /// Schema of the catalog's views.

@@ -11,11 +11,11 @@ use crate::catalog::{
     CheckDesc, ColumnDesc, ForeignKeyDesc, IndexColumn, IndexDesc, LateKey, Oid, ReferentialAction,
     TableDesc, ViewDesc, row_expression,
 };
+use crate::expr::readable::readable;
 use crate::func::quote_literal;
 use crate::parse::quote_identifier;
 use crate::plan::PlanSettings;
 use crate::plan::print::{Layout, Shown};
-use crate::plan::readable::readable;
 use crate::types::TextContext;
 use crate::types::domain::Domain;
 

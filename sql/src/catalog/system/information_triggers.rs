@@ -3,8 +3,8 @@
 use super::cell::*;
 use super::definition::condition_of_trigger;
 use super::{CatalogSource, Row, routine};
+use crate::ast::TriggerTiming;
 use crate::catalog::TriggerDesc;
-use crate::catalog::trigger::TriggerTiming;
 
 view! {
     INFORMATION_SCHEMA "triggers" 13440 { "trigger_catalog" Name, "trigger_schema" Name, "trigger_name" Name, "event_manipulation" Varchar, "event_object_catalog" Name, "event_object_schema" Name, "event_object_table" Name, "action_order" Int4, "action_condition" Varchar, "action_statement" Varchar, "action_orientation" Varchar, "action_timing" Varchar, "action_reference_old_table" Name, "action_reference_new_table" Name, "action_reference_old_row" Name, "action_reference_new_row" Name, "created" TimestampTz }

@@ -2,7 +2,7 @@
 
 use super::cell::*;
 use super::{CatalogSource, Row, all_views, definition, is_shown, views};
-use crate::catalog::trigger::TriggerTiming;
+use crate::ast::TriggerTiming;
 use crate::catalog::{CheckOption, TriggerDesc};
 use crate::plan::print::Layout;
 

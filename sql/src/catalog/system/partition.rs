@@ -7,9 +7,9 @@ use super::cell::Datum;
 use super::definition::{compared_part, defined_part};
 use crate::catalog::{BoundValue, Edge, IndexColumn, Oid, PartitionBound, PartitionKey, TableDesc};
 use crate::expr::Scalar;
+use crate::expr::deparse::deparse;
 use crate::func::quote_literal;
 use crate::parse::quote_identifier;
-use crate::plan::deparse::deparse;
 use crate::types::{TextContext, TypeKind, text_of};
 
 /// A value as a bound has it.

@@ -3,8 +3,7 @@
 use super::cell::*;
 use super::{CatalogSource, Row};
 use crate::catalog::aggregate::Transition;
-use crate::catalog::facts::listed;
-use crate::catalog::{AggregateDesc, FunctionRef};
+use crate::catalog::{AggregateDesc, FunctionRef, listed};
 use crate::func::aggregate::all_aggregates;
 use crate::func::operator_oid;
 

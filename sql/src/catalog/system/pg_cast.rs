@@ -2,9 +2,10 @@
 
 use super::cell::*;
 use super::{CatalogSource, Row};
+use crate::ast::CastContext;
 use crate::catalog::cast::Conversion;
-use crate::catalog::facts::listed;
-use crate::func::cast::{CastContext, CastMethod, all_casts};
+use crate::catalog::listed;
+use crate::func::cast::{CastMethod, all_casts};
 
 view! {
     PG_CATALOG "pg_cast" 2605 { "oid" Oid, "castsource" Oid, "casttarget" Oid, "castfunc" Oid, "castcontext" InternalChar, "castmethod" InternalChar }

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use super::cell::*;
 use super::{CatalogSource, Row};
-use crate::catalog::facts::listed;
+use crate::catalog::listed;
 use crate::catalog::operator::{Relationship, partner};
 use crate::func::{Builtin, Comparison, operator_oid, own_operators, proc_oid};
 

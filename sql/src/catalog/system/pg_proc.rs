@@ -4,10 +4,10 @@ use std::sync::OnceLock;
 
 use super::cell::*;
 use super::{CatalogSource, Row};
-use crate::catalog::RoutineDesc;
+use crate::ast::ArgMode;
 use crate::catalog::dependency::Part;
-use crate::catalog::facts::listed::{self, is_own};
-use crate::catalog::routine::ArgMode;
+use crate::catalog::listed::is_own;
+use crate::catalog::{RoutineDesc, listed};
 use crate::func::aggregate::all_aggregates;
 use crate::func::table::all_table_functions;
 use crate::func::window::all_window_functions;

@@ -2,8 +2,8 @@
 
 use super::cell::*;
 use super::{CatalogSource, Row};
+use crate::ast::TriggerTiming;
 use crate::catalog::TriggerDesc;
-use crate::catalog::trigger::TriggerTiming;
 
 view! {
     PG_CATALOG "pg_trigger" 2620 { "oid" Oid, "tgrelid" Oid, "tgparentid" Oid, "tgname" Name, "tgfoid" Oid, "tgtype" Int2, "tgenabled" InternalChar, "tgisinternal" Bool, "tgconstrrelid" Oid, "tgconstrindid" Oid, "tgconstraint" Oid, "tgdeferrable" Bool, "tginitdeferred" Bool, "tgnargs" Int2, "tgattr" Int2Vector, "tgargs" Bytea, "tgqual" PgNodeTree, "tgoldtable" Name, "tgnewtable" Name }

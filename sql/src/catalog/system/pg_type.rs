@@ -6,13 +6,13 @@ use std::sync::LazyLock;
 use super::cell::*;
 use super::definition::expression;
 use super::{CatalogSource, Row};
-use crate::catalog::{RelationKind, TypeForm, facts};
+use crate::catalog::{RelationKind, TypeForm};
 use crate::func::proc_oid;
 use crate::func::support::{CONVERSIONS, STEMS};
 use crate::types::array::delimiter;
 use crate::types::builtin::TYPES;
 use crate::types::domain::array_over;
-use crate::types::{Category, Repr};
+use crate::types::{Category, Repr, facts};
 
 view! {
     PG_CATALOG "pg_type" 1247 { "oid" Oid, "typname" Name, "typnamespace" Oid, "typowner" Oid, "typlen" Int2, "typbyval" Bool, "typtype" InternalChar, "typcategory" InternalChar, "typispreferred" Bool, "typisdefined" Bool, "typdelim" InternalChar, "typrelid" Oid, "typsubscript" Regproc, "typelem" Oid, "typarray" Oid, "typinput" Regproc, "typoutput" Regproc, "typreceive" Regproc, "typsend" Regproc, "typmodin" Regproc, "typmodout" Regproc, "typanalyze" Regproc, "typalign" InternalChar, "typstorage" InternalChar, "typnotnull" Bool, "typbasetype" Oid, "typtypmod" Int4, "typndims" Int4, "typcollation" Oid, "typdefaultbin" PgNodeTree, "typdefault" Text, "typacl" AclitemArray }

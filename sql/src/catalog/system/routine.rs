@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::definition::{condition_of_trigger, expression};
 use super::{CatalogSource, schema_name};
-use crate::catalog::routine::{ArgDesc, ArgMode};
-use crate::catalog::trigger::TriggerTiming;
+use crate::ast::{ArgMode, TriggerTiming};
+use crate::catalog::routine::ArgDesc;
 use crate::catalog::{Oid, RoutineDesc, TableDesc, TriggerDesc};
 use crate::func::{UPDATE_TRIGGER, Volatility, quote_literal};
 use crate::parse::quote_identifier;

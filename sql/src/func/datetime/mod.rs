@@ -7,7 +7,7 @@ mod zoned;
 
 pub(super) use zoned::CASTS;
 
-use cairn_txn::FOLLOWER_READ_LAG;
+use cairn_txn_types::FOLLOWER_READ_LAG;
 use jiff::tz::TimeZone;
 
 use super::args::*;

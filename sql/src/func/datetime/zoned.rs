@@ -2,8 +2,9 @@
 
 use super::super::args::*;
 use super::super::cast::date_to_timestamp;
-use super::super::{Body, Builtin, CastContext};
+use super::super::{Body, Builtin};
 use super::{INTERVAL, is_finite, precision};
+use crate::ast::CastContext;
 use crate::expr::EvalContext;
 use crate::types::builtin::{Date, Int4, Text, Time, TimeTz, Timestamp, TimestampTz};
 use crate::types::datetime::{MICROS_PER_DAY, MICROS_PER_SECOND, check_timestamp};

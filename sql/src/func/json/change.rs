@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use super::access::{node, refused};
 use super::{Body, Builtin};
 use crate::func::args::{array, boolean, int4, text};
-use crate::func::string::check_length;
 use crate::interrupt;
 use crate::types::builtin::{Bool, Int4, Json, Jsonb, Text, TextArray};
 use crate::types::json::{self, write_string};
 use crate::types::jsonb::{self, Builder, Node, Value};
+use crate::types::text::check_length;
 use crate::types::{self, Datum};
 use crate::{Result, SqlError, SqlState};
 

@@ -9,10 +9,11 @@ use std::ops::ControlFlow;
 
 use super::moment::Moment;
 use crate::expr::EvalContext;
-use crate::func::string::{check_length, matches_regex};
+use crate::func::string::matches_regex;
 use crate::types::jsonb::{Builder, Jsonb, Node, Value, compare_scalars};
 use crate::types::jsonpath::{Expression, Head, Method, Operator, Step, known};
 use crate::types::numeric::Numeric;
+use crate::types::text::check_length;
 use crate::types::{TextContext, float};
 use crate::{Result, SqlError, SqlState};
 

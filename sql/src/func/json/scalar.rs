@@ -1,9 +1,10 @@
 //! Casts of jsonb: to the types of its scalars, and from and to json.
 
 use super::{Body, Builtin};
+use crate::ast::CastContext;
 use crate::expr::EvalContext;
 use crate::func::args::text;
-use crate::func::{CastContext, CastMethod, cast};
+use crate::func::{CastMethod, cast};
 use crate::types::builtin::{Bool, Float4, Float8, Int2, Int4, Int8, Json, Jsonb, Numeric};
 use crate::types::jsonb::Value;
 use crate::types::{self, Datum, Type, TypeKind};

@@ -10,13 +10,12 @@ mod words;
 
 use std::collections::BTreeSet;
 
-pub use order::{SEARCH_ORDER, compare_search};
+pub use order::SEARCH_ORDER;
 pub(super) use sets::SETS;
 use words::tokens;
 
 use super::args::*;
 use super::{Body, Builtin};
-use crate::catalog::{Oid, TableDesc};
 use crate::expr::EvalContext;
 use crate::interrupt::{self, Interruptible};
 use crate::types::builtin::{
@@ -27,7 +26,7 @@ use crate::types::json::too_deep;
 use crate::types::search::{
     LAST_PLACE, LONGEST_WORD, Lexeme, Place, Pruned, Query, Reader, Vector, in_pairs, phrase, weight,
 };
-use crate::types::{Datum, configuration};
+use crate::types::{Datum, Oid, configuration};
 use crate::{Result, SqlError, SqlState};
 
 /// Signs before a part of a search engine's query that deny it.
@@ -542,15 +541,14 @@ pub const UPDATE_TRIGGER: (&str, Oid) = ("tsvector_update_trigger", 3752);
 
 /// What [`UPDATE_TRIGGER`] makes of a row: the first column named has the words of the others. A configuration is named
 /// between them.
-pub fn updated(table: &TableDesc, arguments: &[String], row: &Datum) -> Result<Datum> {
+pub fn updated(columns: &[&str], arguments: &[String], row: &Datum) -> Result<Datum> {
     let (Datum::Record(row), [column, configuration, sources @ ..]) = (row, arguments) else {
         let message =
             "tsvector_update_trigger: arguments must be tsvector_field, ts_config, text_field1, ...)";
         return Err(SqlError::new(SqlState::INTERNAL, message));
     };
     let place = |name: &String| {
-        let mut shown = table.columns.iter().filter(|column| !column.hidden);
-        shown.position(|column| column.name == *name).ok_or_else(|| {
+        columns.iter().position(|column| column == name).ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" does not exist"))
         })
     };

@@ -3,12 +3,8 @@
 mod bytes;
 mod citext;
 pub(super) mod digest;
-mod exact;
 mod pattern;
-mod posix;
 mod regexp;
-mod stepwise;
-mod tree;
 mod unicode;
 
 use std::sync::Arc;
@@ -23,20 +19,10 @@ use crate::types::TypeKind;
 use crate::types::builtin::{Any, AnyElement, AnyNonArray, Bool, Bpchar, Bytea, Int4, Int8, Name, Text};
 use crate::types::encoding::{Encoding, Way};
 use crate::types::numeric::{Numeric, write_text};
+use crate::types::regexp::posix;
+use crate::types::text::{MAX_TEXT, check_length, too_large};
 use crate::types::{Datum, TextContext, Type, letters, text_of};
 use crate::{Result, SqlError, SqlState};
-
-/// Largest text a function builds (PostgreSQL's limit of a value).
-pub(super) const MAX_TEXT: usize = 0x3fff_ffff;
-
-fn too_large() -> SqlError {
-    SqlError::new(SqlState::PROGRAM_LIMIT, "requested length too large")
-}
-
-/// Fails where a text has become too long.
-pub(super) fn check_length(bytes: usize) -> Result<()> {
-    if bytes > MAX_TEXT { Err(too_large()) } else { Ok(()) }
-}
 
 /// Checks the length of a text that is about to be built, and then copied into a datum.
 fn reserve_text(bytes: usize) -> Result<()> {
@@ -786,12 +772,6 @@ pub(super) static LISTS: &[&[Builtin]] = &[
 pub(super) static SETS: [&[TableFunction]; 2] = [regexp::SETS, citext::SETS];
 
 pub use pattern::like_prefix;
-pub use posix::regex_prefix;
-
-/// Fails where a pattern is no regular expression.
-pub fn check_regex(pattern: &str, flags: &str) -> Result<()> {
-    posix::compiled(pattern, flags).map(|_| ())
-}
 
 /// Whether a text has a match of a regular expression.
 pub(super) fn matches_regex(context: &EvalContext, text: &str, pattern: &str, flags: &str) -> Result<bool> {

@@ -2,10 +2,10 @@
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
-use super::posix::pattern;
 use crate::expr::EvalContext;
 use crate::interrupt::{self, Interruptible};
 use crate::types::builtin::{Bool, Bpchar, Bytea, Citext, Name, Text};
+use crate::types::regexp::posix::pattern;
 use crate::types::{Datum, letters};
 use crate::{Result, SqlError, SqlState};
 

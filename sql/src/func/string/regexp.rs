@@ -4,10 +4,10 @@ use super::super::args::*;
 use super::super::table::{Rows, TableFunction};
 use super::super::{Body, Builtin};
 use super::byte_of;
-use super::posix::{Groups, Search, pattern};
 use crate::expr::EvalContext;
 use crate::types::Datum;
 use crate::types::builtin::{Bool, Int4, Text, TextArray};
+use crate::types::regexp::posix::{Groups, Search, pattern};
 use crate::{Result, SqlError, SqlState};
 
 fn invalid(name: &str, value: i32) -> SqlError {

@@ -3,8 +3,8 @@
 use super::Printer;
 use super::expr::string;
 use crate::ast::{Exclusion, Expr, Frame, FrameBound, FunctionCall, Window};
+use crate::expr::deparse::VALUES;
 use crate::parse::quote_identifier;
-use crate::plan::deparse::VALUES;
 use crate::types::name::routine_by_oid;
 
 impl Printer<'_> {

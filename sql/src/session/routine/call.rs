@@ -7,10 +7,11 @@ use cairn_txn::Txn;
 
 use super::frame::{Frame, Shape};
 use super::{Kept, MAX_DEPTH, Routine};
-use crate::ast::DoBlock;
+use crate::ast::{DoBlock, TriggerTiming};
 use crate::batch::Batch;
 use crate::catalog::privilege::Rights;
-use crate::catalog::trigger::{TriggerDesc, TriggerTiming};
+use crate::catalog::routine::CalledRoutine;
+use crate::catalog::trigger::TriggerDesc;
 use crate::catalog::{RoutineDesc, TableDesc};
 use crate::ddl::SchemaChanges;
 use crate::exec::spill::Buffer;
@@ -351,7 +352,9 @@ impl Session {
         Box::pin(async move {
             let Firing { table, trigger, event, old, new, tables } = firing;
             if trigger.function == UPDATE_TRIGGER.1 {
-                return updated(table, &trigger.arguments, &new.unwrap_or(Datum::Null));
+                let visible = table.columns.iter().filter(|column| !column.hidden);
+                let columns: Vec<&str> = visible.map(|column| column.name.as_str()).collect();
+                return updated(&columns, &trigger.arguments, &new.unwrap_or(Datum::Null));
             }
             let routine = self.trigger_routine(trigger, table)?;
             let mut frame = self.frame(routine.clone(), Vec::new(), true);
@@ -416,7 +419,7 @@ impl Session {
     ) -> BoxFuture<'_, Result<Datum>> {
         Box::pin(async move {
             let mut needs = Needs::default();
-            needs.add(0, called.desc.id, Rights::EXECUTE);
+            needs.add(0, called.desc.id(), Rights::EXECUTE);
             self.check_rights(&needs)?;
             let routine = self.routine(&called)?;
             // What is set for it ends with it, not with a transaction.

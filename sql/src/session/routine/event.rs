@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{Key, Routine};
+use crate::ast::CommandEvent;
 use crate::catalog::Oid;
-use crate::catalog::event_trigger::CommandEvent;
 use crate::expr::Called;
 use crate::func::Told;
 use crate::plpgsql::event_variables;

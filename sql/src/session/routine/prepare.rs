@@ -11,7 +11,7 @@ use super::{Key, Routine, Routines};
 use crate::ast::{Distinct, Expr, Query, QueryBody, Select, SelectItem, Statement};
 use crate::bind::Binder;
 use crate::catalog::cache::CatalogView;
-use crate::catalog::routine::is_open;
+use crate::catalog::routine::{CalledRoutine, is_open};
 use crate::catalog::{Oid, TableDesc, TriggerDesc};
 use crate::expr::{Called, Program, Scalar};
 use crate::func::Volatility;
@@ -70,10 +70,11 @@ impl Session {
             // They are what the statement says.
             types.extend(called.columns.iter().map(|column| column.ty.kind));
         }
-        let key = Key { id: called.desc.id, types, trigger: 0 };
+        let key = Key { id: called.desc.id(), types, trigger: 0 };
         // A plan that runs still may know an older definition.
-        let is_same =
-            |known: &Routine| known.desc.as_ref().map(|desc| desc.version) == Some(called.desc.version);
+        let is_same = |known: &Routine| {
+            known.desc.as_ref().map(|desc| desc.version) == Some(called.descriptor().version)
+        };
         if let Some(known) = self.routines.compiled.get(&key).filter(|known| is_same(known)) {
             return Ok(known.clone());
         }
@@ -122,7 +123,7 @@ impl Session {
         if let Some((name, value)) = path {
             self.settings.set(name, Some(value.as_str()), true)?;
         }
-        let caller = routine.is_definer.then(|| self.act_as(called.desc.owner));
+        let caller = routine.is_definer.then(|| self.act_as(called.descriptor().owner));
         let context = (self.catalog_view(), self.plan_settings());
         if let Some(caller) = caller {
             self.act_again(caller);
@@ -132,7 +133,7 @@ impl Session {
     }
 
     pub(super) fn compile_routine(&mut self, called: &Called, others: Vec<Slot>) -> Result<Arc<Routine>> {
-        let (desc, described) = (&called.desc, called.routine());
+        let (desc, described) = (called.shared_descriptor(), called.routine());
         let (view, settings) = self.declaration_context(called)?;
         let code = with_limits(|| compile_called(&Binder::new(&view, &settings, &[]), called, others));
         let code = code.map_err(|mut error| {
@@ -154,7 +155,7 @@ impl Session {
             result: called.result,
             columns: called.columns.clone(),
             outputs,
-            desc: Some(desc.clone()),
+            desc: Some(desc),
         }))
     }
 

@@ -10,6 +10,7 @@ use super::rows::{Output, Rows};
 use super::value::Typed;
 use super::{INVALID_END, NO_DATA_FOUND, TOO_MANY_ROWS};
 use crate::ast::Statement;
+use crate::catalog::routine::CalledRoutine;
 use crate::error::Fields;
 use crate::expr::Called;
 use crate::interrupt;

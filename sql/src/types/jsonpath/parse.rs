@@ -240,7 +240,7 @@ impl Parser<'_> {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
         let regex = Regex { pattern, flags: "ismxq".chars().filter(|flag| given.contains(*flag)).collect() };
-        crate::func::check_regex(&regex.pattern, &regex.options())?;
+        crate::types::regexp::check_regex(&regex.pattern, &regex.options())?;
         expression(Head::LikeRegex(Box::new(left), regex), Vec::new())
     }
 

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use super::{FUNCTIONS, Fact, Named, OPERATORS, facts};
 use crate::catalog::{Oid, absent};
 use crate::func::aggregate::all_aggregates;
 use crate::func::table::all_table_functions;
 use crate::func::window::all_window_functions;
 use crate::func::{all_functions, cast, length_coercion, lookup_operator, support};
 use crate::types::TypeKind;
+use crate::types::facts::{FUNCTIONS, Fact, Named, OPERATORS, aggregate_facts, cast_facts};
 
 /// Functions here that are syntax in PostgreSQL, or other functions.
 const UNLISTED: [&str; 18] = [
@@ -66,7 +66,7 @@ pub fn casts() -> impl Iterator<Item = Fact> {
 /// Rows of `pg_aggregate`.
 pub fn aggregates() -> impl Iterator<Item = Fact> {
     let own: BTreeSet<Oid> = all_aggregates().filter_map(|own| FUNCTIONS.find(own.name, own.args)).collect();
-    facts(include_str!("aggregates.txt")).filter(move |fact| own.contains(&fact.oid("aggfnoid")))
+    aggregate_facts().filter(move |fact| own.contains(&fact.oid("aggfnoid")))
 }
 
 /// Rows of `pg_proc`.
@@ -104,7 +104,7 @@ pub fn functions() -> impl Iterator<Item = &'static Named> {
 }
 
 fn all_casts() -> impl Iterator<Item = Fact> {
-    facts(include_str!("casts.txt"))
+    cast_facts()
 }
 
 fn has_cast(fact: Fact) -> bool {

@@ -13,8 +13,7 @@ use regex_syntax::hir::{Class, HirKind};
 
 use super::posix::Groups;
 use super::tree::Node;
-use crate::expr::EvalContext;
-use crate::interrupt;
+use crate::interrupt::{self, CancelCheck};
 use crate::types::json::too_deep;
 use crate::{Result, SqlError};
 
@@ -89,7 +88,7 @@ pub(super) struct Exact {
 /// A text that is looked at. Once its statement is canceled nothing matches there any more, and the search fails.
 struct Source<'t> {
     text: &'t str,
-    context: &'t EvalContext,
+    context: &'t dyn CancelCheck,
     steps: Cell<u32>,
     /// Current recursion depth of [`repeat`].
     repetitions: Cell<usize>,
@@ -452,7 +451,7 @@ impl Exact {
     /// The first match from `at` on with its groups. `start`: where it begins, if that is known.
     pub fn groups(
         &self,
-        context: &EvalContext,
+        context: &dyn CancelCheck,
         text: &str,
         at: usize,
         start: Option<usize>,

@@ -1,10 +1,11 @@
 //! What indexes can do, for clients that ask for it by name. A name that nobody knows is answered by NULL, as PostgreSQL does.
 
-use super::args::{int4, oid, text};
-use super::{Body, Builtin};
+use crate::catalog::session::CatalogSession;
 use crate::catalog::system::{Relation, find_relation};
 use crate::catalog::{IndexDesc, IndexMethod};
 use crate::expr::EvalContext;
+use crate::func::args::{int4, oid, text};
+use crate::func::{Body, Builtin};
 use crate::types::Datum;
 use crate::types::builtin::{Bool, Int4, Oid, Regclass, Text};
 use crate::{Result, SqlError};

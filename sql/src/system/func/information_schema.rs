@@ -1,13 +1,13 @@
 //! The helper functions in `information_schema`. PostgreSQL defines its views with them, and schema
 //! inspection tools call them directly.
 
-use super::args::{int2, int4, oid};
 use super::catalog::source;
-use super::{Body, Builtin};
 use crate::Result;
 use crate::catalog::IndexKey;
 use crate::catalog::system::{Relation, described, find_relation, type_property};
 use crate::expr::EvalContext;
+use crate::func::args::{int2, int4, oid};
+use crate::func::{Body, Builtin};
 use crate::types::builtin::{Int2, Int4, Oid, Text};
 use crate::types::{Datum, Type, TypeKind};
 

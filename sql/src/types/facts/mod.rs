@@ -5,13 +5,11 @@
 //! values in the second, and then a line for each row, between whose tabs a usual value is left out. `\N` is NULL, and `\e` an
 //! empty text. No statement needs them unless it asks about the catalog.
 
-pub mod listed;
-
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::Oid;
-use crate::parse::quote_identifier;
+use super::keyword::quote_identifier;
 use crate::types::{TypeKind, bare_name};
 
 /// A row of one of PostgreSQL's catalogs.
@@ -52,6 +50,16 @@ pub static OPERATORS: LazyLock<Names> =
 /// The functions of `pg_type`.
 pub static TYPES: LazyLock<BTreeMap<Oid, Fact>> =
     LazyLock::new(|| facts(include_str!("types.txt")).map(|fact| (fact.oid("oid"), fact)).collect());
+
+/// Returns the rows of `pg_cast`.
+pub fn cast_facts() -> impl Iterator<Item = Fact> {
+    facts(include_str!("casts.txt"))
+}
+
+/// Returns the rows of `pg_aggregate`.
+pub fn aggregate_facts() -> impl Iterator<Item = Fact> {
+    facts(include_str!("aggregates.txt"))
+}
 
 fn facts(table: &'static str) -> impl Iterator<Item = Fact> {
     let mut lines = table.lines();

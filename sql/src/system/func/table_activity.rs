@@ -1,10 +1,10 @@
 //! The `pg_stat_get_*` functions that return the columns of `pg_stat_all_tables`.
 
-use super::args::oid;
 use super::catalog::source;
-use super::{Body, Builtin};
 use crate::Result;
 use crate::expr::EvalContext;
+use crate::func::args::oid;
+use crate::func::{Body, Builtin};
 use crate::types::{Datum, TypeKind};
 
 /// Returns a counter of a table. As in PostgreSQL, an unknown OID has no activity.

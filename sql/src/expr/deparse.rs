@@ -77,7 +77,7 @@ impl Printer<'_> {
                     }
                 };
                 let args: Vec<String> = args.iter().map(cast).collect();
-                format!("{}({})", routine_by_oid(called.desc.id), args.join(", "))
+                format!("{}({})", routine_by_oid(called.desc.id()), args.join(", "))
             }
             Scalar::And(items) | Scalar::Or(items) => {
                 let word = if matches!(scalar, Scalar::And(_)) { " AND " } else { " OR " };
@@ -233,7 +233,7 @@ impl Printer<'_> {
 }
 
 /// Functions that are written without parentheses.
-pub(super) const VALUES: &[&str] = &[
+pub const VALUES: &[&str] = &[
     "current_catalog",
     "current_date",
     "current_role",

@@ -2,21 +2,22 @@
 
 use std::sync::Arc;
 
-use super::args::*;
-use super::{Body, Builtin, all_functions};
+use crate::catalog::session::CatalogSession;
 use crate::catalog::system::{
     self, CatalogSource, Relation, definition, find_relation, is_visible, partition, pg_rules, routine,
 };
-use crate::catalog::{Strategy, TableDesc, facts, oids};
+use crate::catalog::{Strategy, TableDesc, oids};
 use crate::expr::EvalContext;
+use crate::expr::readable::readable;
+use crate::func::args::*;
+use crate::func::{Body, Builtin, TableFunction, all_functions};
 use crate::parse::quote_identifier;
 use crate::plan::print::Layout;
-use crate::plan::readable::readable;
-use crate::types::TypeKind;
 use crate::types::builtin::{Bool, Int2, Int4, Int8, Name, PgNodeTree, Regclass, Text};
 use crate::types::encoding::Encoding;
 use crate::types::partition_hash::partition_hash;
 use crate::types::{Datum, Type, bare_name, parse_text, text as names};
+use crate::types::{TypeKind, facts};
 use crate::{Result, SqlError, SqlState};
 
 const OID: TypeKind = TypeKind::Oid;
@@ -683,3 +684,37 @@ static SIZES: &[Builtin] = &[
 ];
 
 pub(super) static LISTS: &[&[Builtin]] = &[DEFINITIONS, VISIBILITY, SIZES];
+
+pub(super) static SETS: &[TableFunction] = &[
+    TableFunction::new(
+        "pg_partition_ancestors",
+        &[TypeKind::Regclass],
+        &[("relid", TypeKind::Regclass)],
+        |c, a| {
+            let above = partition::ancestors(&partition_nodes(c), oid(&a[0]));
+            Ok(Box::new(above.into_iter().map(|node| Ok(vec![Datum::Oid(node.id)]))))
+        },
+    ),
+    TableFunction::new(
+        "pg_partition_tree",
+        &[TypeKind::Regclass],
+        &[
+            ("relid", TypeKind::Regclass),
+            ("parentrelid", TypeKind::Regclass),
+            ("isleaf", TypeKind::Bool),
+            ("level", Int4),
+        ],
+        |c, a| {
+            let below = partition::tree(&partition_nodes(c), oid(&a[0]));
+            Ok(Box::new(below.into_iter().map(|(node, level)| {
+                let parent = node.parent.map_or(Datum::Null, Datum::Oid);
+                Ok(vec![Datum::Oid(node.id), parent, Datum::Bool(node.is_leaf), Datum::Int4(level)])
+            })))
+        },
+    ),
+];
+
+/// What is in trees of partitions.
+fn partition_nodes(context: &EvalContext) -> Vec<partition::Node> {
+    context.session.catalog().map_or_else(Vec::new, |source| partition::nodes(&*source))
+}

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use cairn_kv::Error as KvError;
 
 use crate::LockEntry;
 
@@ -93,3 +94,17 @@ impl fmt::Display for Cycle {
         f.write_str(&self.tell(|key| format!("key {}", key.escape_ascii())))
     }
 }
+
+impl From<KvError> for TxnError {
+    fn from(error: KvError) -> TxnError {
+        match error {
+            KvError::BelowGcThreshold { read_ts, threshold } => {
+                TxnError::SnapshotTooOld { read_ts, threshold }
+            }
+            error => TxnError::Storage(error),
+        }
+    }
+}
+
+/// Why a transaction has failed that wants to change what others have changed, in PostgreSQL's words.
+pub const CONCURRENT_UPDATE: &str = "could not serialize access due to concurrent update";

@@ -13,13 +13,13 @@ use cairn_kv::version::{self, HEADER_LEN};
 use cairn_kv::{Error, Result, mvcc};
 use hashbrown::HashSet;
 
-use super::entry::TableLayout;
-use super::{ids, key};
 use crate::SqlError;
 use crate::bind::Binder;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::{Catalog, TableDesc, codec};
 use crate::plan::PlanSettings;
+use crate::storage::entry::TableLayout;
+use crate::storage::{ids, key};
 use crate::types::{Domain, Field, Labels, ObjectNames, TextContext, TypeKind};
 
 /// What was found of a table.

@@ -1,14 +1,14 @@
 //! Functions over rights: who has which, and what lists of them say.
 
-use super::args::*;
 use super::catalog::{database, function, relation, schema, source, type_of};
-use super::table::{Rows, TableFunction};
-use super::{Body, Builtin};
 use crate::catalog::RelationKind;
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::{Granted, Rights, default_list};
 use crate::catalog::system;
 use crate::expr::EvalContext;
+use crate::func::args::*;
+use crate::func::table::{Rows, TableFunction};
+use crate::func::{Body, Builtin};
 use crate::interrupt;
 use crate::types::builtin::{Bool, Int2, Name, Text};
 use crate::types::{Datum, TypeKind};

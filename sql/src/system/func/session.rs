@@ -1,12 +1,13 @@
 //! Functions about the session and the node.
 
-use super::args::*;
-use super::{Body, Builtin};
-use crate::expr::EvalContext;
-use crate::session::{ConnectionInfo, settings};
+use crate::catalog::session::CatalogSession;
+use crate::expr::{ConnectionInfo, EvalContext};
+use crate::func::args::*;
+use crate::func::{Body, Builtin};
+use crate::session::settings;
 use crate::types::TypeKind;
 use crate::types::builtin::{
-    Bool, Float8, Inet, Int4, Int8, Name, NameArray, PgLsn, Regclass, Text, TimestampTz, Void, Xid8,
+    Bool, Float8, Inet, Int4, Int8, Name, NameArray, PgLsn, Text, TimestampTz, Void, Xid8,
 };
 use crate::types::word::from_unsigned;
 use crate::types::{Datum, Type, parse_text};
@@ -94,69 +95,6 @@ fn current_query(c: &EvalContext) -> Datum {
     let own = sessions.into_iter().find(|session| session.pid == pid);
     own.map_or(Datum::Null, |session| Datum::text(session.query))
 }
-
-/// The default of an identity column, which needs no privilege on its sequence. SQL cannot name it.
-pub static IDENTITY_NEXTVAL: Builtin =
-    Builtin::new("nextval", &[Regclass], Int8, Body::Context(nextval)).volatile();
-
-fn nextval(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
-    context.session.nextval(oid(&args[0])).map(Datum::Int8)
-}
-
-/// nextval and its like take regclass; text converts implicitly.
-static SEQUENCES: &[Builtin] = &[
-    Builtin::new(
-        "nextval",
-        &[Regclass],
-        Int8,
-        Body::Context(|c, a| {
-            c.session.check_nextval_privilege(oid(&a[0]))?;
-            nextval(c, a)
-        }),
-    )
-    .volatile(),
-    Builtin::new(
-        "currval",
-        &[Regclass],
-        Int8,
-        Body::Context(|c, a| c.session.currval(oid(&a[0])).map(Datum::Int8)),
-    )
-    .volatile(),
-    // Internal: part of the query that a sequence expands to when it is read like a table.
-    Builtin::new(
-        "cairn_sequence_position",
-        &[Regclass],
-        Int8,
-        Body::Context(|c, a| {
-            Ok(c.session.sequence_position(oid(&a[0])).map_or(Datum::Null, |at| Datum::Int8(at.0)))
-        }),
-    )
-    .volatile(),
-    Builtin::new(
-        "cairn_sequence_is_called",
-        &[Regclass],
-        Bool,
-        Body::Context(|c, a| {
-            Ok(c.session.sequence_position(oid(&a[0])).map_or(Datum::Null, |at| Datum::Bool(at.1)))
-        }),
-    )
-    .volatile(),
-    Builtin::new("lastval", &[], Int8, Body::Context(|c, _| c.session.lastval().map(Datum::Int8))).volatile(),
-    Builtin::new(
-        "setval",
-        &[Regclass, Int8],
-        Int8,
-        Body::Context(|c, a| c.session.setval(oid(&a[0]), int8(&a[1]), true).map(Datum::Int8)),
-    )
-    .volatile(),
-    Builtin::new(
-        "setval",
-        &[Regclass, Int8, Bool],
-        Int8,
-        Body::Context(|c, a| c.session.setval(oid(&a[0]), int8(&a[1]), boolean(&a[2])).map(Datum::Int8)),
-    )
-    .volatile(),
-];
 
 static FUNCTIONS: &[Builtin] = &[
     Builtin::new("current_user", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.current_user()))))
@@ -334,4 +272,4 @@ fn reset_statements(c: &EvalContext, a: &[Datum]) -> Result<Datum> {
     Ok(Datum::text(""))
 }
 
-pub(super) static LISTS: &[&[Builtin]] = &[SEQUENCES, FUNCTIONS, RESETS];
+pub(super) static LISTS: &[&[Builtin]] = &[FUNCTIONS, RESETS];

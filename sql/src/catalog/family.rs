@@ -9,10 +9,9 @@ use std::sync::Arc;
 
 use cairn_kv::encoding::prefix_end;
 
-use super::OutputColumn;
-use super::readable::readable;
 use crate::catalog::system::definition::part_of_key;
 use crate::catalog::{BoundValue, Edge, IndexColumn, IndexDesc, Oid, PartitionBound, Strategy, TableDesc};
+use crate::expr::readable::readable;
 use crate::expr::{EvalContext, Program, Scalar};
 use crate::storage::key::{put_datum, take_datum};
 use crate::storage::row::KeyColumn;
@@ -173,11 +172,6 @@ impl Family {
 
 /// The number that PostgreSQL gives `tableoid` among a table's columns. No other column of a plan says that it comes from there.
 pub const TABLE_OID: i16 = -6;
-
-/// Whether rows of a table that are to be changed come with the OIDs of their tables behind their keys: those of a family.
-pub fn tells_table(schema: &[OutputColumn], table: &TableDesc) -> bool {
-    schema.get(table.columns.len() + 1).is_some_and(|column| column.source == (table.id, TABLE_OID))
-}
 
 impl Family {
     /// Whether a row of the partition at `place` belongs there. One that belongs nowhere does not.

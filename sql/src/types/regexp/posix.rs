@@ -18,13 +18,12 @@ use regex::{Regex, RegexBuilder};
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::{Anchored, Input, MatchKind};
 
-use super::check_length;
 use super::exact::Exact;
 use super::stepwise::{Stepwise, match_end};
 use super::tree::{Node, Reader};
-use crate::expr::EvalContext;
-use crate::interrupt;
+use crate::interrupt::{self, CancelCheck};
 use crate::types::letters;
+use crate::types::text::check_length;
 use crate::{Result, SqlError, SqlState};
 
 /// Limit of a compiled pattern.
@@ -125,11 +124,11 @@ thread_local! {
 /// A pattern that is looked for, as long as its statement is to go on.
 pub struct Search<'c> {
     pattern: Rc<Pattern>,
-    context: &'c EvalContext,
+    context: &'c dyn CancelCheck,
 }
 
 /// A pattern with its flags. `g` says nothing here.
-pub fn pattern<'c>(context: &'c EvalContext, text: &str, flags: &str) -> Result<Search<'c>> {
+pub fn pattern<'c>(context: &'c dyn CancelCheck, text: &str, flags: &str) -> Result<Search<'c>> {
     Ok(Search { pattern: compiled(text, flags)?, context })
 }
 

@@ -1,0 +1,73 @@
+//! `nextval` and the other sequence functions.
+
+use super::args::{boolean, int8, oid};
+use super::{Body, Builtin};
+use crate::Result;
+use crate::expr::EvalContext;
+use crate::types::Datum;
+use crate::types::builtin::{Bool, Int8, Regclass};
+
+/// The default of an identity column, which needs no privilege on its sequence. SQL cannot name it.
+pub static IDENTITY_NEXTVAL: Builtin =
+    Builtin::new("nextval", &[Regclass], Int8, Body::Context(nextval)).volatile();
+
+fn nextval(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    context.session.nextval(oid(&args[0])).map(Datum::Int8)
+}
+
+/// nextval and its like take regclass; text converts implicitly.
+static SEQUENCES: &[Builtin] = &[
+    Builtin::new(
+        "nextval",
+        &[Regclass],
+        Int8,
+        Body::Context(|c, a| {
+            c.session.check_nextval_privilege(oid(&a[0]))?;
+            nextval(c, a)
+        }),
+    )
+    .volatile(),
+    Builtin::new(
+        "currval",
+        &[Regclass],
+        Int8,
+        Body::Context(|c, a| c.session.currval(oid(&a[0])).map(Datum::Int8)),
+    )
+    .volatile(),
+    // Internal: part of the query that a sequence expands to when it is read like a table.
+    Builtin::new(
+        "cairn_sequence_position",
+        &[Regclass],
+        Int8,
+        Body::Context(|c, a| {
+            Ok(c.session.sequence_position(oid(&a[0])).map_or(Datum::Null, |at| Datum::Int8(at.0)))
+        }),
+    )
+    .volatile(),
+    Builtin::new(
+        "cairn_sequence_is_called",
+        &[Regclass],
+        Bool,
+        Body::Context(|c, a| {
+            Ok(c.session.sequence_position(oid(&a[0])).map_or(Datum::Null, |at| Datum::Bool(at.1)))
+        }),
+    )
+    .volatile(),
+    Builtin::new("lastval", &[], Int8, Body::Context(|c, _| c.session.lastval().map(Datum::Int8))).volatile(),
+    Builtin::new(
+        "setval",
+        &[Regclass, Int8],
+        Int8,
+        Body::Context(|c, a| c.session.setval(oid(&a[0]), int8(&a[1]), true).map(Datum::Int8)),
+    )
+    .volatile(),
+    Builtin::new(
+        "setval",
+        &[Regclass, Int8, Bool],
+        Int8,
+        Body::Context(|c, a| c.session.setval(oid(&a[0]), int8(&a[1]), boolean(&a[2])).map(Datum::Int8)),
+    )
+    .volatile(),
+];
+
+pub(super) static LISTS: &[&[Builtin]] = &[SEQUENCES];

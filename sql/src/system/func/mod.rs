@@ -1,0 +1,39 @@
+//! Built-in functions that read the catalog or the state of the session.
+
+mod catalog;
+mod index_property;
+mod information_schema;
+mod rights;
+mod session;
+mod table_activity;
+
+use crate::func::SystemFunctions;
+
+pub(super) static FUNCTIONS: SystemFunctions = SystemFunctions {
+    scalar: &[
+        session::LISTS,
+        catalog::LISTS,
+        rights::LISTS,
+        index_property::LISTS,
+        table_activity::LISTS,
+        information_schema::LISTS,
+    ],
+    table: &[catalog::SETS, rights::SETS],
+};
+
+#[cfg(test)]
+mod tests {
+    use crate::func::all_functions;
+    use crate::types::procedure::FIRST_OID;
+
+    #[test]
+    fn signatures_are_unique() {
+        crate::system::install();
+        let mut known = std::collections::BTreeSet::new();
+        let mut oids = std::collections::BTreeSet::new();
+        for (oid, function) in all_functions() {
+            assert!(oid < FIRST_OID || oids.insert(oid), "list {} in oids.txt", function.name);
+            assert!(known.insert((function.name, function.args)), "{}{:?}", function.name, function.args);
+        }
+    }
+}

@@ -1,0 +1,5 @@
+mod func;
+
+pub fn install() {
+    crate::func::register(func::FUNCTIONS);
+}
