@@ -5,23 +5,15 @@
 //! runs it over `cairn-txn`. [`session`] is what a connection holds; it knows nothing of sockets. [`inspect`]
 //! shows what lies in a store.
 
-pub mod ast;
-pub mod batch;
 pub mod bind;
 pub mod catalog;
 pub mod check;
 pub mod copy;
 pub mod ddl;
-pub mod error;
 pub mod exec;
-pub mod expr;
-pub mod func;
 pub mod inspect;
-pub mod interrupt;
-pub mod memory;
 pub mod notify;
 pub mod optimize;
-pub mod parse;
 pub mod plan;
 mod plpgsql;
 pub mod role;
@@ -29,6 +21,8 @@ pub mod session;
 pub mod statistics;
 pub mod storage;
 pub mod system;
-pub mod types;
 
+pub use cairn_sql_expr::{expr, func};
+pub use cairn_sql_parser::{ast, parse};
+pub use cairn_sql_types::{batch, error, interrupt, memory, types};
 pub use error::{Result, SqlError, SqlState};

@@ -101,7 +101,7 @@ fn joined(start: u64, parts: impl Iterator<Item = u64>) -> u64 {
 }
 
 /// A value's hash, as PostgreSQL's function for its type gives it.
-pub(crate) fn hash(value: &Datum, kind: TypeKind, seed: Seed) -> u64 {
+pub fn hash(value: &Datum, kind: TypeKind, seed: Seed) -> u64 {
     let hash = match value {
         Datum::Null => 0,
         Datum::Bool(v) => of_word((*v).into(), seed),

@@ -15,7 +15,7 @@ pub struct Inet {
     /// Bits of the network.
     pub bits: u8,
     /// The address; IPv4 has the last four bytes. As a number it would make all values larger.
-    pub(crate) address: [u8; 16],
+    pub address: [u8; 16],
 }
 
 impl Inet {

@@ -100,12 +100,12 @@ pub fn begin_statement() {
 
 /// Returns the bytes allocated minus the bytes freed by this thread. The difference between two
 /// readings is the memory retained by the synchronous code in between.
-pub(crate) fn thread_balance() -> isize {
+pub fn thread_balance() -> isize {
     COUNTERS.with(|c| c.balance.get() + c.allocated.get().cast_signed() - c.freed.get().cast_signed())
 }
 
 /// Fails with 53200 if `additional` more bytes would exceed both the budget and this thread's allowance.
-pub(crate) fn check(additional: usize) -> Result<()> {
+pub fn check(additional: usize) -> Result<()> {
     let (needed, budget) = (used().saturating_add(additional), budget());
     let is_allowed = |counters: &Counters| {
         counters.excess.get().saturating_add(additional) <= ALLOWANCE
@@ -122,12 +122,12 @@ pub(crate) fn check(additional: usize) -> Result<()> {
 
 /// Fails with 53200 unless there is room for a copy of `bytes`. Small copies always pass.
 #[inline]
-pub(crate) fn check_copy(bytes: usize) -> Result<()> {
+pub fn check_copy(bytes: usize) -> Result<()> {
     if bytes > ALLOWANCE { check(bytes) } else { Ok(()) }
 }
 
 /// Like [`check_copy`], for a row whose columns may all share one large value.
-pub(crate) fn check_row_copy(row: &[Datum]) -> Result<()> {
+pub fn check_row_copy(row: &[Datum]) -> Result<()> {
     check_copy(row.iter().map(Datum::heap_size).sum())
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn out_of_range(type_name: &str) -> SqlError {
 }
 
 #[cold]
-pub(crate) fn division_by_zero() -> SqlError {
+pub fn division_by_zero() -> SqlError {
     SqlError::new(SqlState::DIVISION_BY_ZERO, "division by zero")
 }
 

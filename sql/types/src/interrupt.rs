@@ -85,7 +85,7 @@ fn error_of(payload: Box<dyn std::any::Any + Send>, is_nested: bool) -> SqlError
 
 /// Like [`catch`], for part of a statement that runs on a shared thread. Turns a panic into XX000,
 /// because a panic in a background task would stop the node.
-pub(crate) fn catch_on_worker<T>(source: Source, work: impl FnOnce() -> Result<T>) -> Result<T> {
+pub fn catch_on_worker<T>(source: Source, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let previous = SOURCE.replace(Some(source));
     let outcome = catch_unwind(AssertUnwindSafe(|| catch(work)));
     SOURCE.set(previous);
@@ -94,13 +94,13 @@ pub(crate) fn catch_on_worker<T>(source: Source, work: impl FnOnce() -> Result<T
 
 /// Fails if the statement must stop.
 #[inline]
-pub(crate) fn check() -> Result<()> {
+pub fn check() -> Result<()> {
     if is_due() { poll(0) } else { Ok(()) }
 }
 
 /// Unwinds to [`catch`] if the statement must stop.
 #[inline]
-pub(crate) fn checkpoint() {
+pub fn checkpoint() {
     if is_due() {
         poll_and_unwind(0);
     }
@@ -108,24 +108,24 @@ pub(crate) fn checkpoint() {
 
 /// A [`checkpoint`] that also stops the statement if `bytes` more would exceed the memory budget.
 #[inline]
-pub(crate) fn reserve(bytes: usize) {
+pub fn reserve(bytes: usize) {
     if bytes > memory::ALLOWANCE || is_due() {
         poll_and_unwind(bytes);
     }
 }
 
 /// Gives a PL/pgSQL handler for `query_canceled` a few ticks to run before it is canceled in turn.
-pub(crate) fn postpone_cancel() {
+pub fn postpone_cancel() {
     POSTPONED_POLLS.set(4);
 }
 
 /// Splits the input of a library routine that cannot be interrupted, with a checkpoint before each chunk.
-pub(crate) fn chunks(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn chunks(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes.chunks(1 << 20).interruptible()
 }
 
 /// Adds checkpoints to iterators.
-pub(crate) trait Interruptible: Iterator + Sized {
+pub trait Interruptible: Iterator + Sized {
     /// Passes a [`checkpoint`] before each item.
     #[inline]
     fn interruptible(self) -> impl Iterator<Item = Self::Item> {

@@ -220,12 +220,7 @@ pub struct Builtin {
 
 impl Builtin {
     /// A strict, immutable function.
-    pub(crate) const fn new(
-        name: &'static str,
-        args: &'static [TypeKind],
-        result: TypeKind,
-        body: Body,
-    ) -> Builtin {
+    pub const fn new(name: &'static str, args: &'static [TypeKind], result: TypeKind, body: Body) -> Builtin {
         Builtin {
             name,
             args,
@@ -239,11 +234,11 @@ impl Builtin {
         }
     }
 
-    pub(crate) const fn stable(self) -> Builtin {
+    pub const fn stable(self) -> Builtin {
         Builtin { volatility: Volatility::Stable, ..self }
     }
 
-    pub(crate) const fn volatile(self) -> Builtin {
+    pub const fn volatile(self) -> Builtin {
         Builtin { volatility: Volatility::Volatile, ..self }
     }
 
@@ -253,19 +248,19 @@ impl Builtin {
         self.name.starts_with("cairn_sequence_")
     }
 
-    pub(crate) const fn sees_null(self) -> Builtin {
+    pub const fn sees_null(self) -> Builtin {
         Builtin { strict: false, ..self }
     }
 
-    pub(crate) const fn variadic(self) -> Builtin {
+    pub const fn variadic(self) -> Builtin {
         Builtin { variadic: true, ..self }
     }
 
-    pub(crate) const fn operator(self, symbol: &'static str) -> Builtin {
+    pub const fn operator(self, symbol: &'static str) -> Builtin {
         Builtin { symbol, ..self }
     }
 
-    pub(crate) const fn kernel(self, kernel: Kernel) -> Builtin {
+    pub const fn kernel(self, kernel: Kernel) -> Builtin {
         Builtin { kernel, ..self }
     }
 

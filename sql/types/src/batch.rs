@@ -617,7 +617,7 @@ impl Column {
     }
 
     /// Returns the bytes of text or bytea that a copy of the column would allocate.
-    pub(crate) fn string_bytes(&self) -> usize {
+    pub fn string_bytes(&self) -> usize {
         match &self.values {
             Values::Text(v) | Values::Bytea(v) => v.bytes.len(),
             _ => 0,

@@ -42,7 +42,7 @@ pub enum Numeric {
 
 use Numeric::{Finite, Infinity, NaN, NegInfinity};
 
-pub(crate) fn overflow() -> SqlError {
+pub fn overflow() -> SqlError {
     SqlError::new(SqlState::NUMERIC_OUT_OF_RANGE, "value overflows numeric format")
 }
 
@@ -114,7 +114,7 @@ impl From<i128> for Numeric {
 
 impl Numeric {
     /// `digits × 10^-scale`; fails above the type's limits.
-    pub(crate) fn new(digits: BigInt, scale: i64) -> Result<Numeric> {
+    pub fn new(digits: BigInt, scale: i64) -> Result<Numeric> {
         let (digits, scale) = if scale > MAX_SCALE {
             (drop_digits(&digits, scale - MAX_SCALE), MAX_SCALE)
         } else if scale < 0 {

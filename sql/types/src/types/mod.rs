@@ -26,7 +26,7 @@ pub mod keyword;
 pub mod kind;
 pub mod labels;
 pub mod letters;
-pub(crate) mod lookup3;
+pub mod lookup3;
 pub mod modifier;
 pub mod name;
 pub mod neighbors;
@@ -206,7 +206,7 @@ impl Datum {
 
     /// Interrupts the statement unless the memory budget has room for a flat copy of this array or
     /// record. Its elements may share one large value, which encoding would copy for each of them.
-    pub(crate) fn within_budget(self) -> Datum {
+    pub fn within_budget(self) -> Datum {
         let is_flat = matches!(&self, Datum::Array(array) if array.element.info().length > 0);
         interrupt::reserve(if is_flat { 0 } else { self.heap_size() });
         self

@@ -24,7 +24,7 @@ mod fingerprint;
 mod foreign;
 mod generic;
 mod grant;
-pub(crate) mod lex;
+pub mod lex;
 mod namespace;
 mod partition;
 mod policy;
