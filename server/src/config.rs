@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_sql::session::settings::Settings;
+use cairn_sql::settings::Settings;
 use serde::Deserialize;
 
 use crate::cli::LogLevel;

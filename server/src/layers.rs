@@ -67,7 +67,7 @@ pub async fn open_sql(db: &Arc<Db>) -> Result<Arc<SqlNode>, SqlError> {
     let sql = once_available(db, || SqlNode::open(Arc::clone(db))).await?;
     // Others answer by now: the first statements find who has their keys.
     db.survey().await;
-    cairn_sql::statistics::worker::start(&sql);
+    cairn_sql::statistics::worker::start(sql.env());
     Ok(sql)
 }
 

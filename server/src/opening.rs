@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_kv::engine::{RocksEngine, RocksOptions};
 use cairn_kv::seam::Env;
 use cairn_raft::{Founding, Store};
-use cairn_sql::session::settings;
+use cairn_sql::settings;
 use cairn_txn::{Db, DbConfig, Sizing};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;

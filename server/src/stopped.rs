@@ -23,7 +23,7 @@ use cairn_kv::{Timestamp, encoding, local_keys};
 use cairn_raft::log_reader::{self, ReplicaInfo};
 use cairn_raft::stopped::{Stopped, replay};
 use cairn_raft::{Store, StoreConfig};
-use cairn_sql::inspect::Inspected;
+use cairn_sql::catalog::system::inspect::Inspected;
 use cairn_sql::session::SqlNode;
 use cairn_sql::types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, text_of};

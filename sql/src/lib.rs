@@ -25,8 +25,10 @@ pub mod plan;
 mod plpgsql;
 pub mod role;
 pub mod session;
+pub mod settings;
 pub mod statistics;
 pub mod storage;
+pub mod system;
 pub mod types;
 
 pub use error::{Result, SqlError, SqlState};

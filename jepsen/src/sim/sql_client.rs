@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use cairn_kv::seam::{BoxFuture, Runtime};
 use cairn_sql::SqlError;
+use cairn_sql::copy::Format;
 use cairn_sql::plan::OutputColumn;
-use cairn_sql::session::{
-    ClientInfo, Format, Outcome, ResultSink, Session, Severity, SqlNode, TransactionStatus,
-};
+use cairn_sql::session::{ClientInfo, Outcome, ResultSink, Session, Severity, SqlNode, TransactionStatus};
 use cairn_sql::types::{Datum, TextContext, Type, text_of};
 
 use crate::client::{Answer, Client, Failure, Op};

@@ -181,7 +181,7 @@ fn state(engine: &dyn Engine) -> State {
             let is_settings = user_key == system_key(ids::ROLES, CLUSTER_SETTINGS_ROW.into());
             if is_settings
                 || user_key.starts_with(&index_prefix(ids::NODES))
-                || user_key == SqlNode::secret_key()
+                || user_key == cairn_sql::exec::ExecEnv::secret_key()
             {
                 // The simulated node is put together without a place among others; each cluster has its own secret.
                 iter.next();

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_sql::copy::Format;
 use cairn_sql::session::{
-    ClientInfo, Credentials, Format, NoticeObserver, Outcome, ResultSink, Session, TransactionStatus,
+    ClientInfo, Credentials, NoticeObserver, Outcome, ResultSink, Session, TransactionStatus,
 };
 use cairn_sql::{Result, SqlError};
 use cairn_txn::CancelToken;

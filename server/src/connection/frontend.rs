@@ -6,7 +6,7 @@
 //! text from the frame. Only startup and cancel requests go through pgwire (`startup`).
 
 use bytes::Bytes;
-use cairn_sql::session::Format;
+use cairn_sql::copy::Format;
 use cairn_sql::types::encoding::{Encoding, Way};
 use cairn_sql::{SqlError, SqlState};
 use smallvec::SmallVec;

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use bytes::BufMut;
 use cairn_kv::seam::BoxFuture;
+use cairn_sql::copy::Format;
 use cairn_sql::plan::OutputColumn;
-use cairn_sql::session::{Format, ResultSink, Severity, TransactionStatus};
+use cairn_sql::session::{ResultSink, Severity, TransactionStatus};
 use cairn_sql::types::encoding::{Encoding, Way};
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, write_binary, write_text};
 use cairn_sql::{Result, SqlError, SqlState};

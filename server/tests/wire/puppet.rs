@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_server::connection::backend::{Backend, Connect};
+use cairn_sql::copy::Format;
 use cairn_sql::plan::OutputColumn;
 use cairn_sql::role::Verifier;
-use cairn_sql::session::{ClientInfo, Credentials, Format, Outcome, ResultSink, Severity, TransactionStatus};
+use cairn_sql::session::{ClientInfo, Credentials, Outcome, ResultSink, Severity, TransactionStatus};
 use cairn_sql::types::{Datum, Type, TypeKind};
 use cairn_sql::{Result, SqlError, SqlState};
 use cairn_txn::CancelToken;

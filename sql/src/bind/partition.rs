@@ -8,7 +8,7 @@ use super::select::figure_name;
 use super::system_column::SYSTEM_COLUMNS;
 use super::utility::contains_column;
 use crate::ast::{Expr, ExprKind, ForValues, IndexItem, PartitionBy, PartitionValues};
-use crate::catalog::system::definition::part_of_key;
+use crate::catalog::key_text::part_of_key;
 use crate::catalog::{
     BoundValue, Edge, IndexColumn, IndexKey, IndexMethod, PartitionBound, PartitionKey, Strategy, TableDesc,
 };

@@ -13,8 +13,8 @@ use super::{Binder, serial_type};
 use crate::ast::{
     self, ColumnDef, Constraint, CopySource, Expr, ExprKind, Ident, KeyConstraint, SequenceOptions, Statement,
 };
+use crate::catalog::operator_class::operator_class;
 use crate::catalog::storage_option::{Storage, checked};
-use crate::catalog::system::operator_class;
 use crate::catalog::{ColumnDesc, GIST_TERMS, Identity, IndexMethod, Inherited, RelationKind, TableDesc};
 use crate::error::{Result, SqlError, SqlState};
 use crate::expr::Scalar;

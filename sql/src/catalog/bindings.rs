@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::dependency::Part;
 use super::privilege::Rights;
 use super::{Catalog, Oid, TableDesc, ViewRelation, oids};
-use crate::session::settings::Settings;
+use crate::settings::Settings;
 
 /// What the column, field and constraint names in stored statements refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

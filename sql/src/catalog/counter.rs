@@ -11,6 +11,8 @@ use cairn_txn::{Db, TxnOptions};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
+use super::store::system_key;
+use crate::storage::ids;
 use crate::{Result, SqlError, SqlState};
 
 /// Runs a read-modify-write of one key in a transaction of its own, with `options`, again after conflicts.
@@ -119,4 +121,17 @@ impl Counter {
             *self.range.lock() = (from, to);
         }
     }
+}
+
+/// Keys of the table of counters.
+pub mod counters {
+    pub const FORMAT: u64 = 0;
+    pub const OIDS: u64 = 1;
+    pub const ROW_IDS: u64 = 2;
+    pub const SECRET: u64 = 3;
+}
+
+/// Returns the key of the catalog's format version, which the first node to open a store writes.
+pub fn format_key() -> Bytes {
+    system_key(ids::COUNTERS, counters::FORMAT)
 }

@@ -1,6 +1,7 @@
 //! The catalog: descriptors of tables and indexes, stored as rows, versioned like data.
 
 pub mod absent;
+pub mod activity;
 pub mod aggregate;
 mod bindings;
 pub mod cache;
@@ -16,8 +17,10 @@ pub mod facts;
 pub mod function_ref;
 mod index;
 pub mod inheritance;
+pub mod key_text;
 pub mod namespace;
 pub mod operator;
+pub mod operator_class;
 pub mod policy;
 pub mod privilege;
 pub mod routine;

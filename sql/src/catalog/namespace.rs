@@ -48,7 +48,7 @@ pub fn is_built_in(schema: Oid) -> bool {
 }
 
 /// Their descriptors.
-pub(super) fn built_in() -> impl Iterator<Item = TableDesc> {
+pub fn built_in() -> impl Iterator<Item = TableDesc> {
     BUILT_IN.iter().map(|(id, name)| TableDesc {
         id: *id,
         name: (*name).to_owned(),

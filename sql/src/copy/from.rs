@@ -11,15 +11,16 @@ use super::fields::{Fields, Lines};
 use super::{Options, chosen};
 use crate::batch::Batch;
 use crate::catalog::TableDesc;
-use crate::ddl::builder::Filling;
+use crate::exec::ExecEnv;
 use crate::exec::bulk::{self, Bulks};
+use crate::exec::load::Filling;
 use crate::exec::references::{Events, Links};
+use crate::exec::triggers::Event;
 use crate::exec::writer::{TableWriter, WriteOperation, WriteState};
 use crate::exec::{Context, Memory, Operator};
 use crate::expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
 use crate::interrupt;
 use crate::plan::Rules;
-use crate::session::{Event, SqlNode};
 use crate::types::binary::utf8;
 use crate::types::encoding::Way;
 use crate::types::{Datum, TextContext, parse_text, read_binary};
@@ -253,7 +254,7 @@ impl CopyIn {
     }
 
     /// Takes a chunk.
-    pub async fn push(&mut self, node: &Arc<SqlNode>, txn: &mut Txn, data: &[u8]) -> Result<()> {
+    pub async fn push(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn, data: &[u8]) -> Result<()> {
         if self.options.binary {
             self.binary.push(data)
         } else {
@@ -263,7 +264,7 @@ impl CopyIn {
     }
 
     /// The data is complete.
-    pub async fn finish(&mut self, node: &Arc<SqlNode>, txn: &mut Txn) -> Result<()> {
+    pub async fn finish(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn) -> Result<()> {
         self.run(node, txn, true).await?;
         self.eval.session.release_sequences().await;
         self.write_bulk(txn).await?;
@@ -274,7 +275,7 @@ impl CopyIn {
     }
 
     /// What plans run in, and what is to be looked at in the end.
-    fn parts<'a>(&'a mut self, node: &'a Arc<SqlNode>, txn: &'a mut Txn) -> (Context<'a>, &'a mut Events) {
+    fn parts<'a>(&'a mut self, node: &'a Arc<ExecEnv>, txn: &'a mut Txn) -> (Context<'a>, &'a mut Events) {
         let CopyIn { eval, memory, isolation, cancel, state, .. } = self;
         let cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
         (cx, &mut state.events)
@@ -290,7 +291,7 @@ impl CopyIn {
 
     /// Most clients send a line at a time: the future, which is moved for each, must be small, so that
     /// of what is rare is boxed.
-    async fn run(&mut self, node: &Arc<SqlNode>, txn: &mut Txn, last: bool) -> Result<()> {
+    async fn run(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn, last: bool) -> Result<()> {
         let text = self.eval.text.clone();
         while self.read_row(last, &text)? {
             self.fill(node).await?;
@@ -470,7 +471,7 @@ impl CopyIn {
     }
 
     /// Defaults and row id.
-    async fn fill(&mut self, node: &Arc<SqlNode>) -> Result<()> {
+    async fn fill(&mut self, node: &Arc<ExecEnv>) -> Result<()> {
         if !self.sequences.is_empty() && !self.eval.missing_values(&self.sequences, 1).is_empty() {
             Box::pin(self.reserve_sequences()).await?;
         }

@@ -9,7 +9,6 @@ pub use from::{Calling, CopyIn};
 pub use to::Writer;
 
 use crate::ast::{CopyFormat, CopyOptions, Ident};
-use crate::session::Format;
 use crate::types::encoding::Encoding;
 use crate::{Result, SqlError, SqlState};
 
@@ -124,4 +123,13 @@ fn chosen(option: &str, named: &[Ident], columns: &[&str]) -> Result<Vec<bool>> 
         }
     }
     Ok(columns.iter().map(|column| named.iter().any(|named| named.name == *column)).collect())
+}
+
+/// Wire format of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Text.
+    Text,
+    /// Binary.
+    Binary,
 }

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::Load;
 use cairn_txn::{Txn, TxnError};
 use tokio::sync::oneshot;
@@ -13,22 +12,18 @@ use super::SchemaChanges;
 use super::index::begin_building;
 use crate::batch::Batch;
 use crate::catalog::{Oid, TableDesc};
+use crate::exec::ExecEnv;
 use crate::exec::bulk::FEW;
+use crate::exec::load::{CHUNK_BYTES, Filling, Loading, UNDER_WAY, load};
+use crate::exec::node::Building;
 use crate::exec::writer::describe_key;
 use crate::expr::{EvalContext, SessionView};
 use crate::interrupt;
-use crate::session::{Building, SqlNode};
 use crate::storage::entries::{Entries, Entry, Merge, Sorted};
 use crate::storage::entry::TableLayout;
 use crate::storage::key::PREFIX_LEN;
 use crate::types::{Datum, TextContext};
 use crate::{Result, SqlError, SqlState};
-
-/// Bytes written by one command.
-pub const CHUNK_BYTES: usize = 2 << 20;
-
-/// Chunks written at once, and parts sorted.
-const UNDER_WAY: usize = 3;
 
 /// Rows and their bytes that make a part: so few are sorted within the processor's cache.
 const PART_ROWS: usize = 32_768;
@@ -40,7 +35,7 @@ const TERMS: usize = 32;
 /// Some indexes of a table being filled. Their entries are made and sorted in parts, by other tasks while more rows are read;
 /// as many as memory allows are merged, and written chunk by chunk in the background.
 pub struct Builder<'a> {
-    node: &'a Arc<SqlNode>,
+    node: &'a Arc<ExecEnv>,
     table: &'a TableDesc,
     filled: Arc<Filled>,
     /// Tells the sorting tasks of cancellation.
@@ -104,106 +99,21 @@ struct UnderWay {
     outcome: Loading,
 }
 
-/// The indexes of a table that its transaction has made and now fills: until that commits nobody else reads them, and they
-/// are garbage unless it does. So rows need neither intents nor anything done behind the commit. They cannot be taken back
-/// but with the table.
-pub struct Filling {
-    node: Arc<SqlNode>,
-    building: Vec<Arc<Building>>,
-    /// What is being written while more rows come, oldest first.
-    under_way: VecDeque<Loading>,
-    /// Something was.
-    has_loaded: bool,
-}
-
-impl Filling {
-    /// Begins to fill indexes.
-    pub async fn begin(
-        node: &Arc<SqlNode>,
-        txn: &mut Txn,
-        changes: &mut SchemaChanges,
-        table: &TableDesc,
-    ) -> Result<Filling> {
-        let ids: Vec<Oid> = table.indexes.iter().map(|index| index.id).collect();
-        let is_marked = |id: &Oid| changes.building.iter().any(|mark| mark.index() == *id);
-        // Those that are marked this transaction has taken off the list: another one would wait for it.
-        let unmarked: Vec<Oid> = ids.iter().copied().filter(|id| !is_marked(id)).collect();
-        begin_building(node, txn, changes, &unmarked).await?;
-        txn.expect_loads();
-        let building = changes.building.iter().filter(|mark| ids.contains(&mark.index())).cloned().collect();
-        Ok(Filling { node: node.clone(), building, under_way: VecDeque::new(), has_loaded: false })
-    }
-
-    /// Writes new entries with distinct keys; the transaction sees them after [`Filling::settle`]. Where some `may_exist`,
-    /// that is known when this returns.
-    pub async fn write(
-        &mut self,
-        txn: &mut Txn,
-        entries: &Sorted,
-        may_exist: bool,
-    ) -> std::result::Result<(), TxnError> {
-        if !self.has_loaded && entries.entries().len() < FEW as usize {
-            // They go with the commit.
-            for (key, value) in entries.writes() {
-                if may_exist && txn.get_newest(&key).await?.is_some() {
-                    return Err(TxnError::Exists { key });
-                }
-                txn.put(key, value).await?;
-            }
-            return Ok(());
-        }
-        if txn.may_have_touched(entries.keys()) {
-            return txn.insert_new(entries.writes()).await;
-        }
-        // Without them the table may be collected, and what came behind that would stay.
-        txn.keep_locks().await?;
-        self.has_loaded = true;
-        let at = txn.read_ts().await?;
-        let mut rest = Merge::new(std::slice::from_ref(entries));
-        while let Some(part) =
-            rest.pack(CHUNK_BYTES).expect("the caller has looked for a key that is there twice")
-        {
-            self.settle_to(UNDER_WAY - 1).await?;
-            self.under_way.push_back(load(&self.node, self.building.clone(), part, may_exist, Some(at)));
-        }
-        if may_exist { self.settle().await } else { Ok(()) }
-    }
-
-    /// Waits for what is being written.
-    pub async fn settle(&mut self) -> std::result::Result<(), TxnError> {
-        self.settle_to(0).await
-    }
-
-    /// Waits until no more than so many chunks are being written.
-    async fn settle_to(&mut self, most: usize) -> std::result::Result<(), TxnError> {
-        while self.under_way.len() > most {
-            let outcome = self.under_way.pop_front().expect("there are more than none");
-            outcome.await.unwrap_or_else(|_| Err(TxnError::Unavailable("the node is stopping".into())))?;
-        }
-        Ok(())
-    }
-}
-
-/// The outcome of a load.
-type Loading = oneshot::Receiver<std::result::Result<(), TxnError>>;
-
-/// Loads entries of indexes that are being built, as [`cairn_txn::Db::load`] has it, in a task of its own: whoever waits may
-/// go away, and the indexes must not pass for given up before this has ended.
-fn load(
-    node: &Arc<SqlNode>,
-    building: Vec<Arc<Building>>,
-    entries: Bytes,
-    others: bool,
-    at: Option<Timestamp>,
-) -> Loading {
-    let (sender, outcome) = oneshot::channel();
-    let db = node.db().clone();
-    let load = async move {
-        let _ = sender.send(db.load(entries, others, at).await);
-        drop(building);
-    };
-    node.db().store().env().runtime.spawn("load of an index", Box::pin(load));
-    outcome
+/// Begins to fill indexes.
+pub async fn begin_filling(
+    node: &Arc<ExecEnv>,
+    txn: &mut Txn,
+    changes: &mut SchemaChanges,
+    table: &TableDesc,
+) -> Result<Filling> {
+    let ids: Vec<Oid> = table.indexes.iter().map(|index| index.id).collect();
+    let is_marked = |id: &Oid| changes.building.iter().any(|mark| mark.index() == *id);
+    // Those that are marked this transaction has taken off the list: another one would wait for it.
+    let unmarked: Vec<Oid> = ids.iter().copied().filter(|id| !is_marked(id)).collect();
+    begin_building(node, txn, changes, &unmarked).await?;
+    txn.expect_loads();
+    let building = changes.building.iter().filter(|mark| ids.contains(&mark.index())).cloned().collect();
+    Ok(Filling::new(node.clone(), building))
 }
 
 /// Writes entries packed by [`Merge::pack`] in a transaction. With `may_exist`, fails with
@@ -227,7 +137,7 @@ impl<'a> Builder<'a> {
     /// Fills the indexes at `positions` of `table`, using so many bytes of memory. Rows come with some of the table's
     /// `columns`.
     pub fn new(
-        node: &'a Arc<SqlNode>,
+        node: &'a Arc<ExecEnv>,
         table: &'a TableDesc,
         (positions, columns): (&[usize], &[usize]),
         destination: Destination,

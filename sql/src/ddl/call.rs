@@ -2,11 +2,20 @@
 
 use std::sync::Arc;
 
-use super::Ddl;
+use cairn_txn::Txn;
+
+use super::{Ddl, SchemaChanges};
+use crate::exec::RoutineInvoker;
 use crate::expr::course::{Course, Wanted};
 use crate::expr::{Called, EvalContext, Program};
 use crate::types::Datum;
 use crate::{Result, SqlError};
+
+/// Runs user-defined functions for a schema change. The session implements it.
+pub trait DdlRoutineInvoker: RoutineInvoker {
+    /// Swaps `txn` and `changes` with the session's. Called before and after each function call.
+    fn exchange_with(&mut self, txn: &mut Txn, changes: &mut SchemaChanges);
+}
 
 impl Ddl<'_> {
     /// The value of an expression that may call users' functions.

@@ -9,9 +9,9 @@ use crate::ast::{self, ColumnDef, Constraint, Expr, Ident, TypeName};
 use crate::bind::{Retype, Retyped, check_column_name};
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::storage_option::{Storage, changed, without};
-use crate::catalog::system::natural_storage;
 use crate::catalog::{ForeignKeyDesc, IndexKey, Oid, TableDesc};
 use crate::expr::Program;
+use crate::system::natural_storage;
 use crate::types::{Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 

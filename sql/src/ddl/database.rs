@@ -6,20 +6,33 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::seam::BoxFuture;
 use cairn_txn::LockStrength;
 
+use super::Ddl;
 use super::schema::namespace;
-use super::{Ddl, object_lock};
 use crate::ast::{
     AlterDatabase, CreateDatabase, DatabaseChange, DatabaseOptions, DropDatabase, Ident, NamespaceChange,
     RoleName, SettingDefault,
 };
 use crate::catalog::{Catalog, DatabaseDesc, Oid, RelationKind, TableDesc};
+use crate::role::check_signal;
 use crate::role::{Role, denied};
-use crate::session::settings::{Context, Settings, flatten};
-use crate::session::{Signal, check_signal};
+use crate::settings::{Context, Settings, flatten};
 use crate::storage::large_object;
+use crate::storage::object_lock;
 use crate::{Result, SqlError, SqlState};
+
+/// The sessions of the cluster, for commands that require a database to be unused.
+pub trait SessionRegistry: Sync {
+    /// Returns the user of each session that is connected to `database`, on any node. If
+    /// `terminate_remote` is set, the other nodes first signal those sessions to terminate.
+    fn connected_users<'a>(&'a self, database: &'a str, terminate_remote: bool)
+    -> BoxFuture<'a, Vec<String>>;
+
+    /// Signals this node's sessions that are connected to `database` to terminate.
+    fn terminate_local(&self, database: &str);
+}
 
 impl Ddl<'_> {
     /// CREATE DATABASE.
@@ -236,23 +249,22 @@ impl Ddl<'_> {
     /// Waits for a while until no session is in a database, or has them end.
     async fn await_sessions(&self, name: &str, force: bool) -> Result<()> {
         let runtime = self.node.db().store().env().runtime.clone();
-        let (mut signal, mut looks) = (None, 0);
+        let (mut terminating, mut looks) = (false, 0);
         loop {
-            let elsewhere = self.node.sessions_elsewhere(signal.clone()).await;
-            let near = self.node.sessions();
-            let inside =
-                || near.values().chain(elsewhere.values()).filter(|session| session.database == name);
-            let count = inside().count();
+            let users = self.sessions.connected_users(name, terminating).await;
+            let count = users.len();
             if count == 0 {
                 return Ok(());
             }
-            if force && signal.is_none() {
-                for session in inside() {
-                    check_signal(&self.catalog().roles, &self.acting.current, &session.user, true)?;
+            if force && !terminating {
+                for user in &users {
+                    check_signal(&self.catalog().roles, &self.acting.current, user, true)?;
                 }
-                signal = Some(Signal { database: name.to_owned(), terminates: true, ..Signal::default() });
+                terminating = true;
             }
-            signal.iter().for_each(|signal| self.node.heed(signal));
+            if terminating {
+                self.sessions.terminate_local(name);
+            }
             if looks < PATIENCE {
                 looks += 1;
                 runtime.sleep(LOOK_EVERY).await;

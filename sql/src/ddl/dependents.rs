@@ -12,12 +12,13 @@ use cairn_txn::LockStrength;
 
 use super::column::remove_column;
 use super::rewrite::NewValues;
-use super::{Ddl, Temporary, not_a, object_lock};
+use super::{Ddl, Temporary, not_a};
 use crate::ast::{Drop, ObjectName};
 use crate::catalog::dependency::{Dependency, ObjectRef, Part, Strength};
 use crate::catalog::{
     Catalog, DroppedColumn, FIRST_USER_OID, IndexDesc, Oid, RelationKind, TableDesc, TypeDesc, TypeForm, oids,
 };
+use crate::storage::object_lock;
 use crate::{Result, SqlError, SqlState};
 
 /// How many dependents are named.

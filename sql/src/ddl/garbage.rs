@@ -15,9 +15,9 @@ use cairn_txn::{LockStrength, Txn, TxnError, TxnOptions};
 
 use crate::catalog::Oid;
 use crate::catalog::store::{scan_all, system_key};
-use crate::ddl::object_lock;
+use crate::exec::ExecEnv;
 use crate::notify::queue;
-use crate::session::SqlNode;
+use crate::storage::object_lock;
 use crate::storage::{ids, key};
 use crate::{Result, SqlState};
 
@@ -84,7 +84,7 @@ pub async fn unlist(txn: &mut Txn, index: Oid) -> Result<()> {
 
 /// The node's task, as long as the node lives: collects when it is woken, and from time to time
 /// while something is listed.
-pub async fn collect_for_ever(node: Weak<SqlNode>, woken: Arc<tokio::sync::Notify>) {
+pub async fn collect_for_ever(node: Weak<ExecEnv>, woken: Arc<tokio::sync::Notify>) {
     let seams = node.upgrade().map(|node| {
         let env = node.db().store().env();
         (env.clock.clone(), env.runtime.clone())
@@ -122,7 +122,7 @@ pub async fn collect_for_ever(node: Weak<SqlNode>, woken: Arc<tokio::sync::Notif
 }
 
 /// Removes what is listed and wanted by nobody, and old notifications; returns how much remains listed.
-pub async fn collect(node: &Arc<SqlNode>) -> Result<usize> {
+pub async fn collect(node: &Arc<ExecEnv>) -> Result<usize> {
     queue::remove_old(node.db()).await?;
     let listed = listed_at(node, None).await?;
     let threshold = node.db().gc_threshold();
@@ -164,7 +164,7 @@ pub async fn collect(node: &Arc<SqlNode>) -> Result<usize> {
 ///
 /// What is still a session's is only taken from that, and returned as it is listed then. Else a session that has lost its lock
 /// would go on with what was cleared, where the commit behind that fails.
-async fn remove(node: &Arc<SqlNode>, gone: &[(Oid, Bytes)]) -> Result<Vec<(Oid, Bytes)>> {
+async fn remove(node: &Arc<ExecEnv>, gone: &[(Oid, Bytes)]) -> Result<Vec<(Oid, Bytes)>> {
     let options = TxnOptions { lock_timeout: Some(PATIENCE), ..TxnOptions::default() };
     let mut txn = node.db().begin(options);
     txn.begin_statement().await?;
@@ -207,7 +207,7 @@ async fn remove(node: &Arc<SqlNode>, gone: &[(Oid, Bytes)]) -> Result<Vec<(Oid, 
 }
 
 /// The list now or as it was.
-async fn listed_at(node: &Arc<SqlNode>, as_of: Option<Timestamp>) -> Result<Vec<(u64, Bytes)>> {
+async fn listed_at(node: &Arc<ExecEnv>, as_of: Option<Timestamp>) -> Result<Vec<(u64, Bytes)>> {
     let mut txn = node.db().begin(TxnOptions { read_only: true, as_of, ..TxnOptions::default() });
     txn.begin_statement().await?;
     let listed = scan_all(&mut txn, ids::GARBAGE).await;

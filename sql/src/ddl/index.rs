@@ -21,15 +21,17 @@ use cairn_txn::{Isolation, LockStrength, Txn, TxnError, TxnOptions};
 use super::builder::{Builder, Destination};
 use super::constraint::Rows;
 use super::rewrite::NewValues;
-use super::{Ddl, SchemaChanges, exists, garbage, not_a, object_lock};
+use super::{Ddl, SchemaChanges, exists, garbage, not_a};
 use crate::ast::{CreateIndex, Drop, Reindex, ReindexTarget};
 use crate::batch::{Batch, Column, Values};
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::{ColumnDesc, IndexDesc, Oid, TableDesc};
+use crate::exec::ExecEnv;
+use crate::exec::node::Building;
 use crate::exec::whole_table::WholeTable;
 use crate::exec::writer::TableWriter;
 use crate::plan::Rules;
-use crate::session::{Building, SqlNode};
+use crate::storage::object_lock;
 use crate::types::{Datum, TextContext};
 use crate::{Result, SqlError, SqlState};
 
@@ -337,7 +339,7 @@ impl Ddl<'_> {
 
 /// Marks new indexes as being built until the transaction ends: they are garbage unless it commits.
 pub async fn begin_building(
-    node: &Arc<SqlNode>,
+    node: &Arc<ExecEnv>,
     txn: &mut Txn,
     changes: &mut SchemaChanges,
     ids: &[Oid],

@@ -71,12 +71,17 @@ use crate::catalog::privilege::Rights;
 use crate::catalog::sequence::Leaving;
 use crate::catalog::shared_map::SharedMap;
 use crate::catalog::{Catalog, Oid, RelationKind, TableDesc, oids, store, system};
+use crate::exec::ExecEnv;
+use crate::exec::node::Building;
 use crate::exec::references::Deferred;
 use crate::expr::EvalContext;
 use crate::role::{Acting, Role};
-use crate::session::{Building, Session, SqlNode};
-use crate::storage::{NAME_LOCK, OBJECT_LOCK};
+use crate::storage::object_lock;
+use crate::storage::NAME_LOCK;
 use crate::{Result, SqlError, SqlState};
+
+pub use call::DdlRoutineInvoker;
+pub use database::SessionRegistry;
 
 /// What a transaction has changed in the catalog.
 #[derive(Clone, Debug, Default)]
@@ -259,12 +264,6 @@ impl SchemaChanges {
     }
 }
 
-/// Key in the lock table that stands for a catalog object.
-pub fn object_lock(id: Oid) -> Bytes {
-    let [a, b, c, d] = id.to_be_bytes();
-    Bytes::copy_from_slice(&[OBJECT_LOCK, a, b, c, d])
-}
-
 fn name_lock(schema: Oid, name: &str) -> Bytes {
     let mut key = vec![NAME_LOCK];
     key.extend_from_slice(&schema.to_be_bytes());
@@ -275,7 +274,9 @@ fn name_lock(schema: Oid, name: &str) -> Bytes {
 /// A schema change in progress.
 pub struct Ddl<'a> {
     /// The node.
-    pub node: &'a Arc<SqlNode>,
+    pub node: &'a Arc<ExecEnv>,
+    /// The sessions of the cluster.
+    pub sessions: &'a dyn SessionRegistry,
     /// The transaction.
     pub txn: &'a mut Txn,
     /// Its changes so far.
@@ -299,7 +300,7 @@ pub struct Ddl<'a> {
     /// Notices to show.
     pub notices: Vec<SqlError>,
     /// What users' functions run on. The lock is never waited for: it lets this be shared.
-    pub session: Option<Mutex<&'a mut Session>>,
+    pub session: Option<Mutex<&'a mut dyn DdlRoutineInvoker>>,
 }
 
 impl Ddl<'_> {

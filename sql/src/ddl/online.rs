@@ -18,13 +18,14 @@ use bytes::Bytes;
 use cairn_txn::{CancelToken, LockStrength, Scan, Txn, TxnError, TxnOptions};
 
 use super::constraint::Rows;
-use super::{Ddl, Unfilled, object_lock};
+use super::{Ddl, Unfilled};
 use crate::catalog::{IndexDesc, Oid, TableDesc};
+use crate::exec::ExecEnv;
 use crate::exec::writer::describe_key;
-use crate::session::SqlNode;
 use crate::storage::check::bind_expressions;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{self, PREFIX_LEN};
+use crate::storage::object_lock;
 use crate::types::TextContext;
 use crate::{Result, SqlError, SqlState};
 
@@ -107,7 +108,7 @@ impl Unfilled {
     /// Writes the entries of up to `most` rows; returns where the next ones begin.
     async fn write_part(
         &self,
-        (node, database): (&Arc<SqlNode>, Oid),
+        (node, database): (&Arc<ExecEnv>, Oid),
         txn: &mut Txn,
         (scan, most): (&Scan, usize),
         text: &TextContext,
@@ -127,7 +128,7 @@ impl Unfilled {
 
 /// Writes the entries of all rows in an index that is not complete, of a table of this database.
 pub async fn fill(
-    (node, database): (&Arc<SqlNode>, Oid),
+    (node, database): (&Arc<ExecEnv>, Oid),
     unfilled: &Unfilled,
     cancel: &CancelToken,
     text: &TextContext,

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use cairn_txn::LockStrength;
 
+use super::Ddl;
 use super::role::may_change_roles;
-use super::{Ddl, object_lock};
 use crate::catalog::{Catalog, Oid};
 use crate::role::Role;
+use crate::storage::object_lock;
 use crate::{Result, SqlError, SqlState};
 
 /// A change of a role's password or settings. Fields that are equal in both versions are unchanged.

@@ -11,9 +11,9 @@ use super::inheritance::{adopt, disown, wrong_type};
 use super::table::choose_name;
 use crate::ast::{ForValues, ObjectName};
 use crate::catalog::row_expression::with_columns;
-use crate::catalog::system::partition::shown_edges;
 use crate::catalog::{Catalog, ForeignKeyDesc, IndexDesc, Oid, PartitionBound, TableDesc, TriggerDesc};
 use crate::plan::family::spans_of;
+use crate::system::partition::shown_edges;
 use crate::{Result, SqlError, SqlState};
 
 /// What to do about a DETACH CONCURRENTLY that was given up.

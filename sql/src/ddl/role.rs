@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use cairn_txn::{LockStrength, TxnError};
 
-use super::{Ddl, Temporary, object_lock};
+use super::{Ddl, Temporary};
 use crate::ast::{GrantRole, Ident, Password, RoleName, RoleOptions, RoleStatement};
 use crate::catalog::dependency::{ObjectRef, Part};
 use crate::catalog::privilege::FutureRights;
 use crate::catalog::{FIRST_USER_OID, Oid, RelationKind, TableDesc, oids, store};
+use crate::exec::ExecEnv;
 use crate::role::{Membership, Role, SALT_BYTES, Verifier, denied};
-use crate::session::SqlNode;
 use crate::storage::ids;
+use crate::storage::object_lock;
 use crate::types::{Datum, TextContext, Type, TypeKind, parse_text};
 use crate::{Result, SqlError, SqlState};
 
@@ -538,7 +539,7 @@ impl Ddl<'_> {
         // This locks a cluster-wide key, so skip it once a committed role has raised the format.
         let is_first = self.node.catalog().roles.iter().all(|role| role.id < FIRST_USER_OID);
         if is_first {
-            SqlNode::need_roles(self.txn).await?;
+            ExecEnv::need_roles(self.txn).await?;
         }
         store::write_role(self.txn, &role).await?;
         // `role` was read through the overlay, so it includes the pending change.

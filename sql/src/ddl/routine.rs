@@ -15,7 +15,7 @@ use crate::catalog::{Oid, RelationKind, RoutineDesc, TableDesc, oids};
 use crate::expr::Scalar;
 use crate::func::Volatility;
 use crate::plan::NewRoutine;
-use crate::session::settings::Settings;
+use crate::settings::Settings;
 use crate::types::{Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
@@ -234,9 +234,9 @@ impl Ddl<'_> {
             routine.settings.retain(|(other, _)| other != name);
             let value = match value {
                 None => continue,
-                Some(SettingValue::Given(values)) => crate::session::settings::flatten(name, values),
+                Some(SettingValue::Given(values)) => crate::settings::flatten(name, values),
                 Some(SettingValue::Current) => {
-                    self.eval.session.setting(name).ok_or_else(|| crate::session::settings::unknown(name))?
+                    self.eval.session.setting(name).ok_or_else(|| crate::settings::unknown(name))?
                 }
             };
             routine.settings.push((name.clone(), value));

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
 
 use super::Ddl;
-use super::builder::CHUNK_BYTES;
 use super::dependents::roles_in;
 use crate::catalog::codec::Renumbering;
 use crate::catalog::namespace::public;
 use crate::catalog::sequence::copy_position;
 use crate::catalog::{Catalog, Oid, RelationKind, TableDesc, TypeForm, store};
+use crate::exec::load::CHUNK_BYTES;
 use crate::storage::key::{self, PREFIX_LEN};
 use crate::storage::large_object;
 use crate::storage::row::{RowLayout, xid_of};

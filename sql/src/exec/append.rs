@@ -5,12 +5,12 @@ use std::sync::Arc;
 use cairn_kv::seam::BoxFuture;
 
 use super::merge::Merge;
-use super::partitions::ChoicePlan;
 use super::sort::SortColumn;
 use super::wanted::Wanted;
 use super::{Context, Meters, Operator, Plan, PlanRef};
 use crate::Result;
 use crate::batch::Batch;
+use crate::plan::choice::ChoicePlan;
 use crate::types::TypeKind;
 
 /// Inputs, one after the other or merged.

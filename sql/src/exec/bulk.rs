@@ -9,9 +9,9 @@ use cairn_txn::{Txn, TxnError};
 
 use super::writer::{TableWriter, WriteState};
 use crate::batch::{Column, Values};
-use crate::ddl::builder::{CHUNK_BYTES, Filling};
+use crate::catalog::activity::{RowChange, TableKey};
+use crate::exec::load::{CHUNK_BYTES, Filling};
 use crate::expr::EvalContext;
-use crate::statistics::{RowChange, TableKey};
 use crate::storage::entries::{Entries, Entry};
 use crate::storage::entry::{EntryKind, IndexLayout};
 use crate::storage::key::PREFIX_LEN;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::access::AccessPlan;
 use super::aggregate::{AggregatePlan, Call};
 use super::append::AppendPlan;
 use super::apply::{ApplyPlan, Kind, Subquery};
@@ -19,7 +18,6 @@ use super::modify::{
     self, Assignments, ConflictPlan, DeletePlan, InsertPlan, MergePlan, MergeStep, UpdatePlan,
 };
 use super::nested_loop::{LateralPlan, NestedLoopPlan};
-use super::partitions::ChoicePlan;
 use super::recursive::RecursivePlan;
 use super::references::Links;
 use super::row_order::{Effects, RowByRowPlan};
@@ -36,15 +34,18 @@ use super::{Plan, PlanRef};
 use crate::Result;
 use crate::ast::{LockWait, RowLock};
 use crate::catalog::TableDesc;
+use crate::exec::triggers::Event;
 use crate::expr::{Program, Scalar, SequenceRef, collect_sequences};
 use crate::func::Body;
 use crate::plan::Rules;
+use crate::plan::access::AccessPlan;
+use crate::plan::choice::ChoicePlan;
 use crate::plan::family::tells_table;
+use crate::plan::physical::children;
 use crate::plan::physical::{
     AggregateCall, ApplyKind, Assignment, Branch, MergeAction, MergeClause, Node, OnConflict, Op, RowSource,
     SortKey, WindowCall,
 };
-use crate::session::Event;
 use crate::types::TypeKind;
 
 /// Compiles a plan, whose changes have to heed `rules`. Nodes are numbered in preorder, subplans after inputs.
@@ -223,46 +224,6 @@ fn is_search(node: &Node) -> bool {
         Op::TableScan { .. } => true,
         Op::Filter { input, .. } | Op::Project { input, .. } | Op::Sort { input, .. } => is_search(input),
         _ => false,
-    }
-}
-
-/// A node's inputs, in the order of their numbers.
-pub fn children(node: &Node) -> Vec<&Node> {
-    match &node.op {
-        Op::Values { .. }
-        | Op::TableScan { .. }
-        | Op::SystemScan { .. }
-        | Op::FunctionScan { .. }
-        | Op::TableOfWith { .. } => Vec::new(),
-        Op::Filter { input, .. }
-        | Op::Project { input, .. }
-        | Op::Aggregate { input, .. }
-        | Op::Sort { input, .. }
-        | Op::Limit { input, .. }
-        | Op::Distinct { input, .. }
-        | Op::Window { input, .. }
-        | Op::Update { input, .. }
-        | Op::Delete { input, .. }
-        | Op::Merge { input, .. }
-        | Op::LockRows { input, .. } => vec![input],
-        Op::LookupJoin { left, .. } => vec![left],
-        Op::NestedLoopJoin { left, right, .. }
-        | Op::HashJoin { left, right, .. }
-        | Op::LateralJoin { left, right, .. }
-        | Op::SetOp { left, right, .. } => vec![left, right],
-        Op::Recursive { first, next, .. } => vec![first, next],
-        Op::Apply { input, subplan, .. } => vec![input, subplan],
-        Op::Append { inputs, .. } => inputs.iter().collect(),
-        Op::Insert { input, on_conflict, .. } => {
-            let branches = on_conflict.iter().flat_map(|conflict| &conflict.subqueries);
-            std::iter::once(&**input).chain(branches.map(|b| &b.subplan)).collect()
-        }
-        Op::With { tables, input } => {
-            tables.iter().map(|table| &table.plan).chain(std::iter::once(&**input)).collect()
-        }
-        Op::Conditional { input, subqueries, .. } => {
-            std::iter::once(&**input).chain(subqueries.iter().map(|b| &b.subplan)).collect()
-        }
     }
 }
 

@@ -3,23 +3,58 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use cairn_kv::seam::BoxFuture;
 use cairn_txn::{CancelToken, Txn};
 use parking_lot::Mutex;
 
 use super::spill::{Buffer, TempSpace};
+use super::triggers::Firing;
 use crate::batch::{Batch, Column};
 use crate::catalog::Oid;
+use crate::exec::ExecEnv;
 use crate::expr::course::{Course, Wanted};
 use crate::expr::{Called, EvalContext, Program, SessionView};
 use crate::interrupt;
-use crate::session::{Caller, Firing, Session, SqlNode};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
+
+/// Runs user-defined routines and triggers for the executor. The session implements it.
+pub trait RoutineInvoker: Send {
+    /// Swaps `txn` with the session's transaction. Called before and after each routine call.
+    fn exchange(&mut self, txn: &mut Txn);
+
+    /// Returns the role whose privileges apply.
+    fn current_role(&mut self) -> Oid;
+
+    /// Switches to `role` until the result is passed to [`RoutineInvoker::pop_role`].
+    fn push_role(&mut self, role: Oid) -> RoleMark;
+
+    /// Restores the role that was active when `mark` was returned.
+    fn pop_role(&mut self, mark: RoleMark);
+
+    /// Calls a function and returns its value.
+    fn call_function(&mut self, called: Arc<Called>, args: Vec<Datum>) -> BoxFuture<'_, Result<Datum>>;
+
+    /// Calls a function and returns its rows. If `expands` is set, each field of a composite result
+    /// becomes a column.
+    fn call_for_rows(
+        &mut self,
+        called: Arc<Called>,
+        args: Vec<Datum>,
+        expands: bool,
+    ) -> BoxFuture<'_, Result<Buffer>>;
+
+    /// Runs a trigger function and returns its row, or NULL.
+    fn fire<'a>(&'a mut self, firing: Firing<'a>) -> BoxFuture<'a, Result<Datum>>;
+}
+
+/// A position in the stack of roles that [`RoutineInvoker::push_role`] has saved.
+pub struct RoleMark(pub usize);
 
 /// The state that [`Context::act_as`] replaced. The default restores nothing.
 #[derive(Default)]
 pub(super) struct SavedRole {
-    caller: Option<Box<Caller>>,
+    caller: Option<RoleMark>,
     view: Option<Arc<dyn SessionView>>,
 }
 
@@ -28,7 +63,7 @@ pub struct Context<'a> {
     /// The transaction.
     pub txn: &'a mut Txn,
     /// The node.
-    pub node: &'a Arc<SqlNode>,
+    pub node: &'a Arc<ExecEnv>,
     /// Parameters, settings, outer rows.
     pub eval: &'a mut EvalContext,
     /// The statement's memory.
@@ -38,7 +73,7 @@ pub struct Context<'a> {
     /// Set when the statement is to end.
     pub cancel: &'a CancelToken,
     /// What users' routines run on, where the plan calls some. The lock is never waited for: it lets a context be shared.
-    pub session: Option<Mutex<&'a mut Session>>,
+    pub session: Option<Mutex<&'a mut dyn RoutineInvoker>>,
 }
 
 impl Context<'_> {
@@ -61,13 +96,13 @@ impl Context<'_> {
 
 /// Users' routines, for which the session has the transaction while they run.
 impl Context<'_> {
-    fn lend(&mut self) -> Result<&mut Session> {
+    fn lend(&mut self) -> Result<&mut dyn RoutineInvoker> {
         let Some(session) = &mut self.session else {
             return Err(SqlError::unsupported("a call of a user's function here"));
         };
         let session = session.get_mut();
         session.exchange(self.txn);
-        Ok(session)
+        Ok(&mut **session)
     }
 
     fn take_back(&mut self) {
@@ -85,7 +120,7 @@ impl Context<'_> {
         let view = view.map(|view| std::mem::replace(&mut self.eval.session, view));
         let caller = self.session.as_mut().and_then(|session| {
             let session = session.get_mut();
-            (session.current_role() != role).then(|| Box::new(session.act_as(role)))
+            (session.current_role() != role).then(|| session.push_role(role))
         });
         SavedRole { caller, view }
     }
@@ -96,7 +131,7 @@ impl Context<'_> {
             self.eval.session = view;
         }
         if let Some((session, caller)) = self.session.as_mut().zip(caller) {
-            session.get_mut().act_again(*caller);
+            session.get_mut().pop_role(caller);
         }
     }
 

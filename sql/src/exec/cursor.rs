@@ -7,9 +7,9 @@ use cairn_kv::encoding;
 use cairn_txn::Scan;
 
 use super::Context;
-use super::access::{AccessPlan, Span};
 use crate::Result;
 use crate::expr::EvalContext;
+use crate::plan::access::{AccessPlan, Span};
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{self, PREFIX_LEN};
 use crate::types::{Datum, TypeKind};

@@ -7,13 +7,13 @@ use cairn_kv::encoding;
 use cairn_txn::{Habit, LockStrength};
 
 use super::Context;
-use super::access::AccessPlan;
 use super::limit::count_rows;
 use super::modify::{Assignments, assign, assigned};
 use super::references::Links;
 use super::writer::{TableWriter, WriteOperation, WriteState};
 use crate::catalog::TableDesc;
 use crate::expr::{Program, Scalar, SequenceRef, collect_sequences};
+use crate::plan::access::AccessPlan;
 use crate::plan::physical::{Node, Op};
 use crate::plan::{Direct, Moment, QueryPlan, Rules};
 use crate::storage::entry::TableLayout;

@@ -9,11 +9,11 @@ use super::spill::Buffer;
 use super::{Context, Meters, Operator, Plan};
 use crate::Result;
 use crate::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
+use crate::exec::snapshot::export_snapshot;
 use crate::expr::{Called, Program};
 use crate::func::table::Rows;
 use crate::func::{Builtin, TableFunction, Wait};
 use crate::interrupt;
-use crate::session::export_snapshot;
 use crate::types::{Datum, TypeKind};
 
 /// Functions whose rows stand beside each other.

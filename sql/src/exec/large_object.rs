@@ -12,12 +12,12 @@ use super::Context;
 use crate::catalog::store::system_key;
 use crate::catalog::system::{CatalogSource, Row};
 use crate::catalog::{FIRST_USER_OID, Oid};
-use crate::ddl::object_lock;
+use crate::exec::ExecEnv;
 use crate::func::ObjectCall;
 use crate::role::denied;
-use crate::session::SqlNode;
 use crate::storage::ids;
 use crate::storage::large_object::{LargeObjects, Part, Place};
+use crate::storage::object_lock;
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
@@ -131,7 +131,7 @@ pub async fn serve(
 /// A call of a function.
 struct Served<'a> {
     objects: LargeObjects<'a>,
-    node: &'a SqlNode,
+    node: &'a ExecEnv,
     source: Arc<dyn CatalogSource>,
     open: Arc<Mutex<OpenObjects>>,
     function: &'static str,

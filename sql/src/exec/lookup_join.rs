@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::seam::BoxFuture;
 
-use super::access::AccessPlan;
 use super::cursor::Cursor;
 use super::decode::{Decoder, kind_at};
 use super::hash_join::{NONE, join_rows};
@@ -15,6 +14,7 @@ use crate::Result;
 use crate::batch::{BATCH_BYTES, Batch, Column};
 use crate::catalog::TableDesc;
 use crate::expr::Program;
+use crate::plan::access::AccessPlan;
 use crate::plan::physical::JoinKind;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::PREFIX_LEN;

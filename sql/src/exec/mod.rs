@@ -6,7 +6,6 @@
 //! their state and get everything else through the [`Context`] of the call, so that a suspended
 //! portal keeps its tree between calls. Statements on single rows by key take [`direct`] instead.
 
-mod access;
 mod aggregate;
 mod append;
 mod apply;
@@ -25,11 +24,13 @@ mod glance;
 mod hash_join;
 pub mod large_object;
 mod limit;
+pub mod load;
 mod lock_rows;
 mod lookup_join;
 mod merge;
 mod modify;
 mod nested_loop;
+pub mod node;
 mod noted;
 mod parallel;
 mod partitions;
@@ -41,8 +42,8 @@ mod row_order;
 mod scan;
 mod set_op;
 mod sieve;
+pub mod snapshot;
 mod sort;
-mod spans;
 pub mod spill;
 mod system_scan;
 mod term_scan;
@@ -63,9 +64,9 @@ use crate::Result;
 use crate::batch::Batch;
 use crate::types::TypeKind;
 
-pub use compile::{children, compile};
-pub use context::{Context, Memory};
-pub use partitions::chosen;
+pub use compile::compile;
+pub use context::{Context, Memory, RoutineInvoker};
+pub use node::ExecEnv;
 use wanted::Wanted;
 
 /// A running step of a plan.

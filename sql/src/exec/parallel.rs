@@ -17,14 +17,14 @@ use cairn_txn::{Scan, SpanReader, Txn};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::access::Span;
 use super::decode::Decoder;
 use super::scan::Chunk;
 use super::sieve::Sieve;
 use crate::batch::Batch;
+use crate::exec::ExecEnv;
 use crate::expr::EvalContext;
 use crate::interrupt;
-use crate::session::SqlNode;
+use crate::plan::access::Span;
 use crate::{Result, SqlState};
 
 /// Rows that a part should have.
@@ -119,7 +119,7 @@ impl ParallelScan {
     /// Goes on with the rest of a scan that has `passed` some rows, with the help of so many other tasks. `None`: it
     /// cannot be read apart from the transaction.
     pub async fn start(
-        (txn, node): (&mut Txn, &SqlNode),
+        (txn, node): (&mut Txn, &ExecEnv),
         eval: &EvalContext,
         taking: Taking,
         span: &Span,

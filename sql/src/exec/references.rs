@@ -20,7 +20,6 @@ use cairn_kv::seam::BoxFuture;
 use cairn_kv::{Timestamp, encoding};
 use cairn_txn::{Isolation, LockStrength, Scan, Txn};
 
-use super::access::AccessPlan;
 use super::lock_rows::changed_meanwhile;
 use super::modify::{Assignments, assign};
 use super::noted::{Note, Notes};
@@ -29,11 +28,13 @@ use super::triggers::{Changed, StatementTriggers, Waiting};
 use super::writer::{TableWriter, WriteOperation, WriteState};
 use super::{Context, Meters, Operator, PlanRef, compile};
 use crate::catalog::{ForeignKeyDesc, LateKey, Oid, ReferentialAction, RuleEvent, TableDesc};
+use crate::exec::triggers::Event;
 use crate::expr::{EvalContext, Program};
+use crate::plan::access::AccessPlan;
 use crate::plan::family::Family;
+use crate::plan::physical::children;
 use crate::plan::physical::{Assignment, Node, Op};
 use crate::plan::{Reference, Referrer, Rules, TableRules};
-use crate::session::Event;
 use crate::storage::EXISTENCE_LOCK;
 use crate::storage::entry::{IndexLayout, TableLayout};
 use crate::storage::key::{self, PREFIX_LEN};
@@ -635,7 +636,7 @@ impl ReferrerPlan {
 fn is_keyed(node: &Node) -> bool {
     match &node.op {
         Op::TableScan { access, .. } => access.is_keyed(),
-        _ => super::children(node).into_iter().all(is_keyed),
+        _ => children(node).into_iter().all(is_keyed),
     }
 }
 

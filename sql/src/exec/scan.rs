@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::seam::BoxFuture;
 
-use super::access::AccessPlan;
 use super::cursor::Cursor;
 use super::decode::{Decoder, Decoding};
 use super::glance::Glancing;
@@ -18,6 +17,7 @@ use super::{Context, Meters, Operator, Plan};
 use crate::batch::{BATCH_BYTES, Batch};
 use crate::catalog::TableDesc;
 use crate::expr::EvalContext;
+use crate::plan::access::AccessPlan;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{self, PREFIX_LEN};
 use crate::types::Datum;

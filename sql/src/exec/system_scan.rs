@@ -8,9 +8,9 @@ use cairn_txn::TxnError;
 use super::large_object::Shown;
 use super::{Context, Meters, Operator, Plan};
 use crate::batch::{Batch, Column, Values};
+use crate::catalog::system::inspect::{StoreRows, Wanted};
 use crate::catalog::system::{CatalogSource, Row, Rows, SystemView};
 use crate::expr::{Program, Scalar};
-use crate::inspect::{StoreRows, Wanted};
 use crate::interrupt;
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
@@ -175,7 +175,7 @@ impl SystemScan {
         }
         if matches!(view.name, "pg_stat_activity" | "pg_stat_ssl" | "pg_stat_database") {
             // Some are on other nodes.
-            cx.node.look_elsewhere().await;
+            source.fetch_remote_sessions().await;
         }
         let rows = interrupt::catch(|| Ok(rows(&*source)))?;
         if !source.is_lasting() {

@@ -22,7 +22,6 @@ use crate::expr::Program;
 use crate::plan::family::Member;
 use crate::plan::variables::RowsTable;
 use crate::plan::{OutputColumn, TableRules};
-use crate::session::{Event, Firing};
 use crate::types::{Datum, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
@@ -481,4 +480,42 @@ impl TableWriter {
         }
         Ok(())
     }
+}
+
+/// What a trigger runs for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Event {
+    Insert,
+    Update,
+    Delete,
+    Truncate,
+}
+
+impl Event {
+    /// As TG_OP has it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Event::Insert => "INSERT",
+            Event::Update => "UPDATE",
+            Event::Delete => "DELETE",
+            Event::Truncate => "TRUNCATE",
+        }
+    }
+}
+
+/// A trigger that is to run.
+pub struct Firing<'a> {
+    /// The table.
+    pub table: &'a Arc<TableDesc>,
+    /// The trigger.
+    pub trigger: &'a TriggerDesc,
+    /// Why.
+    pub event: Event,
+    /// The row before; of statements, none.
+    pub old: Option<Datum>,
+    /// The row after, likewise.
+    pub new: Option<Datum>,
+    /// Transition tables with their rows.
+    pub tables: TransitionTables,
 }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_txn::{Scan, Txn};
 
-use super::access::Span;
 use super::decode::Decoder;
 use super::parallel::{Next, ParallelScan, Passed, Taking};
 use super::scan::Chunk;
@@ -14,8 +13,9 @@ use super::sieve::Sieve;
 use crate::Result;
 use crate::batch::Batch;
 use crate::catalog::TableDesc;
+use crate::exec::ExecEnv;
 use crate::expr::EvalContext;
-use crate::session::SqlNode;
+use crate::plan::access::Span;
 use crate::storage::entry::TableLayout;
 use crate::storage::key;
 
@@ -47,7 +47,7 @@ impl WholeTable {
     /// Begins to read some of its columns, by position.
     pub async fn open(
         txn: &mut Txn,
-        node: &SqlNode,
+        node: &ExecEnv,
         table: &TableDesc,
         columns: &[usize],
     ) -> Result<WholeTable> {

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use super::args::*;
 use super::{Body, Builtin, all_functions};
-use crate::catalog::system::{
-    self, CatalogSource, Relation, definition, find_relation, is_visible, partition, pg_rules, routine,
-};
+use crate::catalog::system::CatalogSource;
 use crate::catalog::{Strategy, TableDesc, facts, oids};
 use crate::expr::EvalContext;
 use crate::parse::quote_identifier;
 use crate::plan::print::Layout;
 use crate::plan::readable::readable;
+use crate::system::{self, Relation, definition, find_relation, is_visible, partition, pg_rules, routine};
 use crate::types::TypeKind;
 use crate::types::builtin::{Bool, Int2, Int4, Int8, Name, PgNodeTree, Regclass, Text};
 use crate::types::encoding::Encoding;

@@ -2,9 +2,9 @@
 
 use super::args::{int4, oid, text};
 use super::{Body, Builtin};
-use crate::catalog::system::{Relation, find_relation};
 use crate::catalog::{IndexDesc, IndexMethod};
 use crate::expr::EvalContext;
+use crate::system::{Relation, find_relation};
 use crate::types::Datum;
 use crate::types::builtin::{Bool, Int4, Oid, Regclass, Text};
 use crate::{Result, SqlError};

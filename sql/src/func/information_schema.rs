@@ -6,8 +6,9 @@ use super::catalog::source;
 use super::{Body, Builtin};
 use crate::Result;
 use crate::catalog::IndexKey;
-use crate::catalog::system::{Relation, described, find_relation, type_property};
+use crate::catalog::system::described;
 use crate::expr::EvalContext;
+use crate::system::{Relation, find_relation, type_property};
 use crate::types::builtin::{Int2, Int4, Oid, Text};
 use crate::types::{Datum, Type, TypeKind};
 

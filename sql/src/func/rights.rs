@@ -7,7 +7,7 @@ use super::{Body, Builtin};
 use crate::catalog::RelationKind;
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::{Granted, Rights, default_list};
-use crate::catalog::system;
+use crate::system;
 use crate::expr::EvalContext;
 use crate::interrupt;
 use crate::types::builtin::{Bool, Int2, Name, Text};

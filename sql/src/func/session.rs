@@ -3,7 +3,8 @@
 use super::args::*;
 use super::{Body, Builtin};
 use crate::expr::EvalContext;
-use crate::session::{ConnectionInfo, settings};
+use crate::session::ConnectionInfo;
+use crate::settings;
 use crate::types::TypeKind;
 use crate::types::builtin::{
     Bool, Float8, Inet, Int4, Int8, Name, NameArray, PgLsn, Regclass, Text, TimestampTz, Void, Xid8,

@@ -7,9 +7,10 @@ use cairn_kv::engine::{Cf, SharedEngine};
 use cairn_kv::{encoding, local_keys};
 
 use super::objects::{Objects, storage};
-use super::{Inspected, ROWS, StoreRows, Wanted, hlc, place, time};
+use super::{ROWS, hlc, place, time};
 use crate::Result;
 use crate::catalog::system::Row;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
 use crate::types::Datum;
 
 table! {

@@ -10,10 +10,11 @@ use cairn_raft::log_reader::{self, ReplicaInfo};
 
 use super::objects::{Objects, storage};
 use super::ranges::complete_until;
-use super::{Inspected, ROWS, StoreRows, Wanted, number, text, time};
+use super::{ROWS, number, text, time};
 use crate::Result;
+use crate::catalog::key_text::part_of_key;
 use crate::catalog::system::Row;
-use crate::catalog::system::definition::part_of_key;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
 use crate::catalog::{IndexDesc, Oid, TableDesc, TypeForm, codec};
 use crate::func::quote_literal;
 use crate::plan::readable::readable;

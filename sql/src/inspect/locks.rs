@@ -10,9 +10,10 @@ use cairn_kv::mvcc::{self, Strength};
 use cairn_txn::LockEntry;
 
 use super::objects::{Objects, storage};
-use super::{Inspected, ROWS, StoreRows, Wanted, place, text, time};
+use super::{ROWS, place, text, time};
 use crate::Result;
 use crate::catalog::system::Row;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
 use crate::types::Datum;
 
 table! {

@@ -9,9 +9,10 @@ use cairn_raft::command::Body;
 use cairn_raft::log_reader::{Fate, LogEntry, LogReader};
 
 use super::objects::storage;
-use super::{Inspected, ROWS, StoreRows, Wanted, hlc, number, time};
+use super::{ROWS, hlc, number, time};
 use crate::Result;
 use crate::catalog::system::Row;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
 use crate::types::Datum;
 
 table! {

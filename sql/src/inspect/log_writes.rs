@@ -13,9 +13,10 @@ use cairn_txn::leaseholder::record::{RecordStatus, TxnRecord};
 
 use super::log_entries::{Transaction, reader, state};
 use super::objects::{Objects, storage};
-use super::{Inspected, ROWS, StoreRows, Wanted, hlc, number, place, text, time};
+use super::{ROWS, hlc, number, place, text, time};
 use crate::Result;
 use crate::catalog::system::Row;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
 use crate::types::Datum;
 
 table! {

@@ -8,15 +8,11 @@
 //! Clients' catalogs do not list them (`pg_class` and its like): tools would take them for the user's. `cairn_internal.tables`
 //! does.
 
-use std::sync::Arc;
-
 use cairn_kv::Timestamp;
-use cairn_kv::engine::SharedEngine;
-use cairn_kv::seam::Disk;
-use cairn_txn::Db;
 
 use self::objects::Named;
 use crate::Result;
+use crate::catalog::system::inspect::StoreRows;
 use crate::catalog::system::{Row, SystemView};
 use crate::types::Datum;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
@@ -25,7 +21,7 @@ use crate::types::datetime::EPOCH_UNIX_MICROS;
 macro_rules! table {
     ($name:literal $oid:literal { $($column:literal $kind:ident),* $(,)? }) => {
         pub(super) static VIEW: crate::catalog::system::SystemView = crate::catalog::system::SystemView {
-            schema: crate::inspect::SCHEMA,
+            schema: crate::catalog::system::inspect::SCHEMA,
             name: $name,
             oid: $oid,
             columns: &[$(($column, crate::types::TypeKind::$kind)),*],
@@ -46,9 +42,6 @@ mod replicas;
 mod tables;
 mod versions;
 
-/// The schema of these tables.
-pub const SCHEMA: &str = "cairn_internal";
-
 /// Rows that are handed on together, or few more.
 const ROWS: usize = 1024;
 
@@ -68,46 +61,9 @@ static TABLES: &[(&SystemView, &str)] = &[
     (&tables::VIEW, "These tables."),
 ];
 
-/// Finds one of the tables.
-pub fn lookup(name: &str) -> Option<&'static SystemView> {
-    TABLES.iter().map(|(view, _)| *view).find(|view| view.name == name)
-}
-
-/// The store that is looked into.
-#[derive(Clone)]
-pub struct Inspected {
-    /// Its engine.
-    pub engine: SharedEngine,
-    /// Its log.
-    pub log: Arc<dyn Disk>,
-    /// What serves it, where that is more than looked at.
-    pub live: Option<Arc<Db>>,
-}
-
-impl Inspected {
-    /// The store of a live node.
-    pub fn live(db: &Arc<Db>) -> Inspected {
-        let store = db.store();
-        let log = Arc::clone(&store.env().disk);
-        Inspected { engine: Arc::clone(store.engine()), log, live: Some(Arc::clone(db)) }
-    }
-}
-
-/// What a query says of the rows that it wants: columns and the values they must have.
-#[derive(Clone, Debug, Default)]
-pub struct Wanted(pub Vec<(&'static str, Datum)>);
-
-impl Wanted {
-    /// The text that a column must have.
-    fn text(&self, column: &str) -> Option<&str> {
-        self.0.iter().find(|(name, _)| *name == column).and_then(|(_, value)| value.as_str())
-    }
-}
-
-/// Rows on their way.
-pub trait StoreRows: Send {
-    /// Appends some; false: there are no more.
-    fn more(&mut self, rows: &mut Vec<Row>) -> Result<bool>;
+/// Returns the descriptors of the tables.
+pub(crate) fn views() -> impl Iterator<Item = &'static SystemView> {
+    TABLES.iter().map(|(view, _)| *view)
 }
 
 /// Rows that are there at once.

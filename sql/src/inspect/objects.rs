@@ -13,6 +13,7 @@ use cairn_kv::engine::Engine;
 use cairn_kv::{mvcc, version};
 
 use super::json;
+use crate::catalog::system::inspect::Wanted;
 use crate::catalog::{Catalog, Oid, TableDesc, codec, oids};
 use crate::storage::entry::{IndexLayout, TableLayout};
 use crate::storage::row::KeyColumn;
@@ -224,7 +225,7 @@ impl Objects {
     }
 
     /// The spans of keys in which all lie that a query wants, ascending.
-    pub fn spans(&self, wanted: &super::Wanted) -> Vec<(Bytes, Bytes)> {
+    pub fn spans(&self, wanted: &Wanted) -> Vec<(Bytes, Bytes)> {
         let (table, index) = (wanted.text("table_name"), wanted.text("index_name"));
         if table.is_none() && index.is_none() {
             return vec![(Bytes::from_static(&[DATA]), prefix_end(&[DATA]).into())];

@@ -6,8 +6,9 @@ use cairn_kv::Timestamp;
 use cairn_raft::log_reader::{self, ReplicaInfo};
 
 use super::objects::{Objects, storage};
-use super::{All, Inspected, StoreRows, Wanted, number, time};
+use super::{All, number, time};
 use crate::Result;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
 use crate::types::Datum;
 
 table! {

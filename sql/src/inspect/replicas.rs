@@ -6,8 +6,9 @@ use cairn_raft::command::ReplicaRole;
 use cairn_raft::log_reader;
 
 use super::objects::storage;
-use super::{All, Inspected, StoreRows, Wanted, number};
+use super::{All, number};
 use crate::Result;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
 use crate::types::Datum;
 
 table! {

@@ -1,7 +1,8 @@
 //! `cairn_internal.tables`: what there is to ask.
 
-use super::{All, Inspected, StoreRows, TABLES, Wanted};
+use super::{All, TABLES};
 use crate::Result;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
 use crate::types::{Datum, Type, format_type};
 
 table! {

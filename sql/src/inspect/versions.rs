@@ -9,9 +9,10 @@ use cairn_kv::mvcc::{self, Version};
 use cairn_kv::{Timestamp, version};
 
 use super::objects::{Named, Objects, storage};
-use super::{Inspected, ROWS, StoreRows, Wanted, hlc, place, text, time};
+use super::{ROWS, hlc, place, text, time};
 use crate::Result;
 use crate::catalog::system::Row;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
 use crate::types::Datum;
 
 table! {

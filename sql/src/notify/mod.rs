@@ -20,7 +20,6 @@
 //! knows gone knows that it has missed others, as it has reached nobody for so long. It ends the sessions that listen: they
 //! connect again and look for themselves, rather than waiting for what they will never be told.
 
-pub mod listeners;
 pub mod queue;
 
 use crate::{Result, SqlError, SqlState};

@@ -131,7 +131,7 @@ impl Describer<'_> {
 }
 
 fn find_scans<'a>(node: &'a Node, scans: &mut Vec<Scan<'a>>) {
-    crate::exec::children(node).into_iter().for_each(|child| find_scans(child, scans));
+    crate::plan::physical::children(node).into_iter().for_each(|child| find_scans(child, scans));
     if let Op::TableScan { table, .. } | Op::LookupJoin { table, .. } = &node.op {
         scans.push((node, &**table));
     }

@@ -46,7 +46,7 @@ pub fn slots(node: &Node) -> usize {
         Op::LateralJoin { slots, .. } => slots.iter().map(|(slot, _)| slot + 1).max(),
         _ => None,
     };
-    crate::exec::children(node).into_iter().map(slots).chain(own).max().unwrap_or(0)
+    crate::plan::physical::children(node).into_iter().map(slots).chain(own).max().unwrap_or(0)
 }
 
 /// Optimizes a plan. `first`: from which slot of the execution context on nobody else uses them.

@@ -11,7 +11,7 @@ use cairn_kv::encoding::prefix_end;
 
 use super::OutputColumn;
 use super::readable::readable;
-use crate::catalog::system::definition::part_of_key;
+use crate::catalog::key_text::part_of_key;
 use crate::catalog::{BoundValue, Edge, IndexColumn, IndexDesc, Oid, PartitionBound, Strategy, TableDesc};
 use crate::expr::{EvalContext, Program, Scalar};
 use crate::storage::key::{put_datum, take_datum};

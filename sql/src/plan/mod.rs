@@ -5,7 +5,9 @@
 //! context, so that a plan can be cached and shared under the key (text or fingerprint, parameter
 //! types, search path, settings that the planner reads, [`CatalogReader::version`]).
 
+pub mod access;
 pub mod aggregate;
+pub mod choice;
 pub mod deparse;
 pub mod family;
 pub mod logical;
@@ -15,6 +17,7 @@ pub mod plain;
 pub mod print;
 pub mod readable;
 mod rules;
+pub mod spans;
 mod utility;
 pub mod variables;
 

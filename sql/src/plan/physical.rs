@@ -12,7 +12,7 @@ use crate::catalog::TableDesc;
 use crate::expr::{Called, Scalar};
 use crate::func::Comparison;
 use crate::storage::inverted::Search;
-use crate::types::{Datum, Type};
+use crate::types::Type;
 
 /// A plan step with its estimates.
 #[derive(Clone, Debug)]
@@ -708,5 +708,42 @@ impl<P> OnConflict<P> {
     }
 }
 
-/// A constant row, for callers that evaluate plans of constants.
-pub type Row = Vec<Datum>;
+/// A node's inputs, in the order of their numbers.
+pub fn children(node: &Node) -> Vec<&Node> {
+    match &node.op {
+        Op::Values { .. }
+        | Op::TableScan { .. }
+        | Op::SystemScan { .. }
+        | Op::FunctionScan { .. }
+        | Op::TableOfWith { .. } => Vec::new(),
+        Op::Filter { input, .. }
+        | Op::Project { input, .. }
+        | Op::Aggregate { input, .. }
+        | Op::Sort { input, .. }
+        | Op::Limit { input, .. }
+        | Op::Distinct { input, .. }
+        | Op::Window { input, .. }
+        | Op::Update { input, .. }
+        | Op::Delete { input, .. }
+        | Op::Merge { input, .. }
+        | Op::LockRows { input, .. } => vec![input],
+        Op::LookupJoin { left, .. } => vec![left],
+        Op::NestedLoopJoin { left, right, .. }
+        | Op::HashJoin { left, right, .. }
+        | Op::LateralJoin { left, right, .. }
+        | Op::SetOp { left, right, .. } => vec![left, right],
+        Op::Recursive { first, next, .. } => vec![first, next],
+        Op::Apply { input, subplan, .. } => vec![input, subplan],
+        Op::Append { inputs, .. } => inputs.iter().collect(),
+        Op::Insert { input, on_conflict, .. } => {
+            let branches = on_conflict.iter().flat_map(|conflict| &conflict.subqueries);
+            std::iter::once(&**input).chain(branches.map(|b| &b.subplan)).collect()
+        }
+        Op::With { tables, input } => {
+            tables.iter().map(|table| &table.plan).chain(std::iter::once(&**input)).collect()
+        }
+        Op::Conditional { input, subqueries, .. } => {
+            std::iter::once(&**input).chain(subqueries.iter().map(|b| &b.subplan)).collect()
+        }
+    }
+}

@@ -6,7 +6,7 @@
 
 use crate::ast::{Distinct, Expr, ExprKind, FunctionCall, Literal, QueryBody, SelectItem, Statement};
 use crate::func::{lookup_function, reads_clock};
-use crate::session::settings::Settings;
+use crate::settings::Settings;
 use crate::types::{TypeKind, type_by_name};
 
 /// Whether a statement is a SELECT of plain expressions, from nothing.

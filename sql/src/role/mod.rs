@@ -369,6 +369,26 @@ pub fn denied(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
     SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message)
 }
 
+/// Fails where a role must not cancel or end what a user has.
+pub fn check_signal(roles: &Roles, current: &Role, user: &str, terminates: bool) -> Result<()> {
+    if current.is_superuser {
+        return Ok(());
+    }
+    let user = roles.find(user);
+    let (doing, done, what) =
+        if terminates { ("terminate", "terminated", "process") } else { ("cancel", "canceled", "query") };
+    if user.is_none_or(|user| user.is_superuser) {
+        return Err(denied(format!("must be a superuser to {doing} superuser {what}")));
+    }
+    let is_member = user.is_some_and(|user| roles.is_member(current.id, user.id));
+    if !is_member && !roles.inherits(current.id, oids::SIGNAL_BACKEND) {
+        return Err(denied(format!(
+            "must be a member of the role whose {what} is being {done} or member of pg_signal_backend"
+        )));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

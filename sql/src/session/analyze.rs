@@ -7,12 +7,13 @@ use cairn_txn::{Isolation, LockStrength, Scan, Txn, TxnOptions};
 
 use super::Session;
 use crate::ast::Ident;
+use crate::catalog::activity::{Activity, TableKey};
 use crate::catalog::{Oid, TableDesc, TableStats, store};
-use crate::ddl::{column_position, object_lock};
+use crate::ddl::column_position;
 use crate::expr::SessionView;
 use crate::statistics::sample::Sample;
-use crate::statistics::{Activity, TableKey};
 use crate::storage::key;
+use crate::storage::object_lock;
 use crate::{Result, SqlError, SqlState};
 
 impl Session {

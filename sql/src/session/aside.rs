@@ -88,7 +88,7 @@ impl Session {
         for index in &unfilled {
             self.commit().await?;
             let text = self.derived().text.clone();
-            online::fill((&self.node, self.database.id), index, &self.cancel, &text).await?;
+            online::fill((self.node.env(), self.database.id), index, &self.cancel, &text).await?;
             self.step_aside(Step::Complete(index), sink).await?;
         }
         Ok(tag)

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::routine::Collected;
-use super::{Format, ResultSink, Session};
+use super::{ResultSink, Session};
+use crate::copy::Format;
 use crate::func::all_functions;
 use crate::interrupt;
 use crate::parse::quote_identifier;

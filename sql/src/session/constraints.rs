@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Firing, Session};
+use super::Session;
 use crate::ast::SetConstraints;
 use crate::bind::{Binder, Changes};
 use crate::catalog::cache::CatalogView;
 use crate::catalog::{Catalog, Oid, TableDesc, TriggerDesc};
 use crate::exec::references::{Deferred, Events, Links};
+use crate::exec::triggers::Firing;
 use crate::exec::triggers::Waiting;
 use crate::plan::Rules;
 use crate::{Result, SqlError, SqlState};

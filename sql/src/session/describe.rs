@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::plan_cache::Compiled;
-use super::settings::Settings;
-use super::{Format, ResultSink, Session};
+use super::{ResultSink, Session};
 use crate::Result;
+use crate::copy::Format;
 use crate::plan::{ExplainOptions, OutputColumn, Planned, Utility};
+use crate::settings::Settings;
 use crate::types::{Type, TypeKind};
 
 /// A text column of a utility statement's output.

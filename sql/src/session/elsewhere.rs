@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::seam::BoxFuture;
 use cairn_txn::TxnError;
 use parking_lot::Mutex;
 use prost::Message;
@@ -16,9 +17,10 @@ use prost::Message;
 use super::past::catalog_of_rights;
 use super::view::View;
 use super::{ConnectionInfo, Encryption, SessionEntry, SqlNode};
-use crate::catalog::{Oid, oids};
+use crate::catalog::Oid;
+use crate::ddl::SessionRegistry;
 use crate::expr::SessionView;
-use crate::role::{Role, Roles, denied};
+use crate::role::check_signal;
 use crate::types::network::Inet;
 use crate::{Result, SqlError, SqlState};
 
@@ -313,24 +315,30 @@ impl SqlNode {
     }
 }
 
-/// Fails where a role must not cancel or end what a user has.
-pub fn check_signal(roles: &Roles, current: &Role, user: &str, terminates: bool) -> Result<()> {
-    if current.is_superuser {
-        return Ok(());
+impl Signal {
+    /// Returns the signal that terminates all sessions of a database.
+    fn terminate_database(database: &str) -> Signal {
+        Signal { database: database.to_owned(), terminates: true, ..Signal::default() }
     }
-    let user = roles.find(user);
-    let (doing, done, what) =
-        if terminates { ("terminate", "terminated", "process") } else { ("cancel", "canceled", "query") };
-    if user.is_none_or(|user| user.is_superuser) {
-        return Err(denied(format!("must be a superuser to {doing} superuser {what}")));
+}
+
+impl SessionRegistry for SqlNode {
+    fn connected_users<'a>(
+        &'a self,
+        database: &'a str,
+        terminate_remote: bool,
+    ) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let signal = terminate_remote.then(|| Signal::terminate_database(database));
+            let remote = self.sessions_elsewhere(signal).await;
+            let all = self.sessions().into_values().chain(remote.into_values());
+            all.filter(|session| session.database == database).map(|session| session.user).collect()
+        })
     }
-    let is_member = user.is_some_and(|user| roles.is_member(current.id, user.id));
-    if !is_member && !roles.inherits(current.id, oids::SIGNAL_BACKEND) {
-        return Err(denied(format!(
-            "must be a member of the role whose {what} is being {done} or member of pg_signal_backend"
-        )));
+
+    fn terminate_local(&self, database: &str) {
+        self.heed(&Signal::terminate_database(database));
     }
-    Ok(())
 }
 
 impl View {

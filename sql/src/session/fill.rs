@@ -7,7 +7,7 @@ use cairn_txn::Isolation;
 use super::Session;
 use super::plan_cache::Executable;
 use crate::catalog::TableDesc;
-use crate::ddl::builder::Filling;
+use crate::ddl::builder::begin_filling;
 use crate::exec::Meters;
 use crate::exec::bulk::Bulk;
 use crate::exec::writer::{TableWriter, WriteState};
@@ -54,7 +54,7 @@ impl Session {
             && super::ranges::can_load(self.node.db(), table, writer.has_keys())
             && txn.has_made(table, &self.node.catalog())
         {
-            bulk.load_with(Filling::begin(&self.node, &mut txn.txn, &mut txn.changes, table).await?);
+            bulk.load_with(begin_filling(self.node.env(), &mut txn.txn, &mut txn.changes, table).await?);
         }
         let mut operator = executable.root.open(&inputs.meters);
         let mut count = 0;

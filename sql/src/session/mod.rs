@@ -21,6 +21,8 @@ mod explain;
 pub mod figures;
 mod fill;
 mod inferred;
+mod invoker;
+pub mod listeners;
 mod lock_table;
 mod metrics;
 mod node;
@@ -41,7 +43,6 @@ mod seeded;
 mod sequences;
 mod served;
 mod set;
-pub mod settings;
 mod source;
 mod statements;
 mod suited;
@@ -64,14 +65,15 @@ use parking_lot::Mutex;
 
 use crate::ast::Statement;
 use crate::catalog::{Oid, TableDesc};
-use crate::copy::CopyIn;
+use crate::copy::{CopyIn, Format};
 use crate::ddl::SchemaChanges;
 use crate::exec::direct::Scratch;
 use crate::exec::spill::TempSpace;
-use crate::notify::listeners::Listener;
 use crate::parse;
 use crate::plan::OutputColumn;
 use crate::role::Role;
+use crate::session::listeners::Listener;
+use crate::settings::Settings;
 use crate::types::encoding::Encoding;
 use crate::types::network::Inet;
 use crate::types::{Datum, TextContext, Type};
@@ -81,34 +83,22 @@ use advisory::Advisory;
 use batch::Batch;
 use conflict::Changes;
 use cursor::Cursors;
-pub use elsewhere::{Signal, check_signal};
+pub use elsewhere::Signal;
 pub use metrics::SqlMetrics;
-pub use node::{Building, SessionEntry, SqlNode};
+pub use node::{SessionEntry, SqlNode};
 pub use notice_queue::NoticeObserver;
 use notify::{Announced, Settling};
-pub use past::export_snapshot;
 use plan_cache::{Compiled, PlanCache};
 use portal::Portal;
 use replay::Journal;
-pub(crate) use role::Caller;
+use role::Caller;
 pub use role::Credentials;
 use role::{acting, begin_with, check_identity};
 use routine::Routines;
-pub use routine::{Event, Firing};
-use settings::Settings;
 use statements::Statements;
 use temporary::Keeper;
 use transaction::Transaction;
 use view::{Effects, View};
-
-/// Wire format of a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
-    /// Text.
-    Text,
-    /// Binary.
-    Binary,
-}
 
 /// Severity of a notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -291,6 +281,8 @@ pub struct Session {
     resting: SchemaChanges,
     /// The owner of the SECURITY DEFINER routine that runs: it acts as that one.
     definer: Option<Oid>,
+    /// The roles to restore after the executor has switched to another, innermost last.
+    saved_roles: Vec<Caller>,
     /// Sees to it that their rows are not taken for garbage.
     keeper: Option<Keeper>,
     /// What it listens to.
@@ -401,6 +393,7 @@ impl Session {
             temp_space: Arc::default(),
             resting: SchemaChanges::default(),
             definer: None,
+            saved_roles: Vec::new(),
             keeper: None,
             listener,
             announced: Announced::default(),

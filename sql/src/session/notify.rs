@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::run::read_only;
 use super::{ResultSink, Session};
 use crate::notify::Message;
-use crate::notify::listeners::{Change, Notification};
 use crate::notify::queue::{self, Sender};
+use crate::session::listeners::{Change, Notification};
 use crate::{Result, SqlError, SqlState};
 
 /// How long who has announced something waits until this node's sessions are told: mostly that takes no time. The others

@@ -178,7 +178,7 @@ fn calls_routines(node: &Node) -> bool {
         }
         _ => false,
     };
-    own || crate::exec::children(node).into_iter().any(calls_routines)
+    own || crate::plan::physical::children(node).into_iter().any(calls_routines)
 }
 
 /// Relations that a plan uses, with the strongest lock that it needs of each: PostgreSQL's modes.
@@ -197,7 +197,7 @@ impl Tables {
 /// Whether a plan reads what lies in the store, which is shown whatever the leaseholder knows, and also when none is reached.
 fn shows_store(node: &Node) -> bool {
     matches!(&node.op, Op::SystemScan { view, .. } if matches!(view.rows, Rows::Store(_)))
-        || crate::exec::children(node).into_iter().any(shows_store)
+        || crate::plan::physical::children(node).into_iter().any(shows_store)
 }
 
 fn collect_tables(node: &Node, out: &mut Tables, reads_catalog: &mut bool) {
@@ -214,7 +214,9 @@ fn collect_tables(node: &Node, out: &mut Tables, reads_catalog: &mut bool) {
         | Op::Merge { table, .. } => out.add(table, LockStrength::RowExclusive),
         _ => {}
     }
-    crate::exec::children(node).into_iter().for_each(|child| collect_tables(child, out, reads_catalog));
+    crate::plan::physical::children(node)
+        .into_iter()
+        .for_each(|child| collect_tables(child, out, reads_catalog));
 }
 
 impl Compiled {

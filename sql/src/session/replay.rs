@@ -38,8 +38,9 @@ use super::drawn::Draw;
 use super::plan_cache::Compiled;
 use super::portal::{Portal, PortalState, Prepared};
 use super::run::TRIES;
-use super::{Format, Outcome, ResultSink, Session};
+use super::{Outcome, ResultSink, Session};
 use crate::ast::Statement;
+use crate::copy::Format;
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use cairn_txn::CancelToken;
 
-use super::settings::Settings;
 use super::{Derived, Session, SqlNode};
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
 use crate::catalog::{Catalog, Oid, TableDesc};
 use crate::role::{Acting, Role, Roles, Verifier, denied};
+use crate::settings::Settings;
+use crate::settings::is_identity;
 use crate::{Result, SqlError, SqlState};
 
 /// What somebody must know to log in as a role.
@@ -165,11 +166,6 @@ pub(super) fn check_identity(
     };
     let what = if is_role { "role" } else { "session authorization" };
     if may { Ok(()) } else { Err(denied(format!("permission denied to set {what} \"{value}\""))) }
-}
-
-/// Whether a setting says who the session is.
-pub(super) fn is_identity(name: &str) -> bool {
-    matches!(Settings::canonical_name(name), "role" | "session_authorization")
 }
 
 /// Who a session has acted as before it acts as an owner, with what was derived for that one.

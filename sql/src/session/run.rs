@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 use super::plan_cache::{Compiled, Executable, PlanKey};
 use super::portal::{PortalState, Prepared, Running};
 use super::replay::{Act, Query};
-use super::{Format, Outcome, ResultSink, Session, Severity};
+use super::{Outcome, ResultSink, Session, Severity};
 use crate::batch::Batch;
 use crate::catalog::sequence::set_position;
+use crate::copy::Format;
 use crate::exec::{Context, Memory, Meters, Operator};
 use crate::expr::{EvalContext, SessionView};
 use crate::interrupt;
@@ -593,7 +594,7 @@ impl Session {
         let batch = {
             let mut cx = Context {
                 txn: &mut taken,
-                node: &node,
+                node: node.env(),
                 eval,
                 memory,
                 isolation,

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use cairn_kv::seam::BoxFuture;
 use cairn_txn::Db;
 
-use super::{Credentials, Format, Outcome, ResultSink, Session, SqlNode};
-use crate::inspect::Inspected;
+use super::{Credentials, Outcome, ResultSink, Session, SqlNode};
+use crate::catalog::system::inspect::Inspected;
+use crate::copy::Format;
 use crate::{Result, SqlError};
 
 impl SqlNode {

@@ -4,11 +4,11 @@
 //! it back; a statement that stands alone has one of its own.
 
 use super::describe::text_column;
-use super::role::is_identity;
-use super::settings::{Modes, Settings};
 use super::{ResultSink, Session, Severity};
 use crate::ast::TransactionModes;
 use crate::expr::SessionView;
+use crate::settings::is_identity;
+use crate::settings::{Modes, Settings};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 

@@ -3,33 +3,35 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use cairn_kv::seam::BoxFuture;
 use cairn_txn::{Db, LockEntry};
 use parking_lot::Mutex;
 
-use super::figures::{Figure, Taken};
+use super::figures::Figure;
 use super::node::SqlNode;
 use super::past::catalog_of_rights;
-use super::settings::Settings;
 use super::statements::Statements;
 use super::view::{Effects, View};
 use crate::Result;
 use crate::batch::Batch;
 use crate::bind::check_domain;
+use crate::catalog::activity::Activity;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::dependency::Part;
 use crate::catalog::namespace::is_built_in;
 use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
+use crate::catalog::system::figures::Taken;
 use crate::catalog::system::{
-    CatalogSource, CursorEntry, PreparedEntry, STANDARD_DOMAINS, SequenceEntry, SessionEntry, SettingEntry,
-    StatementEntry,
+    CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
 };
 use crate::catalog::{Catalog, CatalogReader, Oid, RelationKind, TableDesc, TableStats, oids};
 use crate::expr::EvalContext;
 use crate::plan::needs::Needs;
 use crate::role::{Acting, Roles};
-use crate::statistics::Activity;
+use crate::settings::Settings;
 use crate::storage::size;
+use crate::system::STANDARD_DOMAINS;
 use crate::types::context::ObjectNames;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
 use crate::types::{Datum, Domain, Field, Labels, TextContext, TypeKind, domain};
@@ -99,6 +101,10 @@ impl Source {
 }
 
 impl CatalogSource for Source {
+    fn fetch_remote_sessions(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.node.look_elsewhere())
+    }
+
     fn kept(&self, view: Oid) -> Option<Batch> {
         self.0.catalog.views.advance(self.0.statistics_generation);
         self.0.catalog.views.get(view, &self.0.environment)

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use cairn_txn::{LockStrength, Txn, TxnOptions};
 
 use super::plan_cache::Executable;
-use super::{Building, Session, SqlNode};
+use super::{Session, SqlNode};
 use crate::catalog::Oid;
 use crate::catalog::store::scan_all;
 use crate::ddl::garbage::{IN_USE, owner_of};
-use crate::ddl::{SchemaChanges, Temporary, object_lock};
+use crate::ddl::{SchemaChanges, Temporary};
+use crate::exec::node::Building;
 use crate::storage::ids;
+use crate::storage::object_lock;
 use crate::{Result, SqlError, SqlState};
 
 /// Holds the lock under which the rows of temporary relations are in use.
@@ -26,7 +28,7 @@ pub(super) struct Keeper {
 
 impl Keeper {
     async fn new(node: &Arc<SqlNode>, session: u32, owner: Oid) -> Result<Keeper> {
-        let mark = node.begin_building(owner);
+        let mark = node.env().begin_building(owner);
         let options = TxnOptions { session: session.into(), is_lasting: true, ..TxnOptions::default() };
         let mut txn = node.db().begin(options);
         txn.lock(&object_lock(owner), IN_USE).await?;

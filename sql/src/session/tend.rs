@@ -10,14 +10,15 @@ use cairn_txn::{LockStrength, Txn, TxnError};
 
 use super::{ResultSink, Session, Severity};
 use crate::ast::{Analyze, Ident, ObjectName, Reindex, ReindexTarget, TendedTable, Vacuum};
+use crate::catalog::activity::Activity;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::{CatalogReader, IndexDesc, Oid, TableDesc};
-use crate::ddl::{garbage, object_lock};
+use crate::ddl::garbage;
 use crate::expr::SessionView;
 use crate::plan::Utility;
 use crate::role::denied;
-use crate::statistics::Activity;
 use crate::storage::key;
+use crate::storage::object_lock;
 use crate::{Result, SqlError, SqlState};
 
 /// How often VACUUM and ANALYZE begin anew: a few times will do for leases that move, and each may read whole tables.
@@ -90,7 +91,7 @@ impl Session {
             tokio::select! {
                 biased;
                 () = self.cancel.canceled() => return Err(TxnError::Canceled.into()),
-                collected = garbage::collect(&self.node) => collected?,
+                collected = garbage::collect(self.node.env()) => collected?,
             };
         } else {
             let mut done = Vec::with_capacity(tables.len());

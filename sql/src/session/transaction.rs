@@ -10,14 +10,15 @@ use super::constraints::Timing;
 use super::notify::Announced;
 use super::plan_cache::Executable;
 use super::portal::PortalState;
-use super::settings::{Modes, Saved};
 use super::view::View;
 use super::{ResultSink, Session, Severity, SqlNode};
 use crate::ast::{self, TransactionModes};
 use crate::catalog::{Catalog, Oid, TableDesc};
-use crate::ddl::{SchemaChanges, object_lock};
+use crate::ddl::SchemaChanges;
 use crate::exec::{Context, Memory};
 use crate::expr::EvalContext;
+use crate::settings::{Modes, Saved};
+use crate::storage::object_lock;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
 use crate::{Result, SqlError, SqlState};
 
@@ -80,7 +81,7 @@ impl Transaction {
         cancel: &'a CancelToken,
     ) -> Context<'a> {
         let isolation = self.options.isolation;
-        Context { txn: &mut self.txn, node, eval, memory, isolation, cancel, session: None }
+        Context { txn: &mut self.txn, node: node.env(), eval, memory, isolation, cancel, session: None }
     }
 
     /// Whether nothing has happened in it that a new one in its place would lack.

@@ -12,13 +12,11 @@ use super::explain::{explain, explain_document};
 use super::fill::QueryInputs;
 use super::plan_cache::{Compiled, Executable};
 use super::portal::{no_statement, utility_of};
-use super::role::is_identity;
 use super::run::{Fetch, read_only};
-use super::settings::{Settings, flatten};
 use super::statements::Origin;
 use super::transaction::Transaction;
 use super::view::View;
-use super::{Event, Firing, Outcome, ResultSink, Session, Severity, SqlNode, Work};
+use super::{Outcome, ResultSink, Session, Severity, SqlNode, Work};
 use crate::ast::{
     AlterAction, AlterWord, ColumnStorage, Constraint, DiscardTarget, EventTriggerStatement, ReindexTarget,
     RoleStatement, RoutineChange, RoutineKind, Set, TransactionModes, Truncate,
@@ -29,16 +27,19 @@ use crate::catalog::privilege::Rights;
 use crate::catalog::trigger::TriggerTiming;
 use crate::catalog::{CatalogReader, Oid, RelationKind, TableDesc, TriggerDesc, oids};
 use crate::copy::{self, Calling, CopyIn};
-use crate::ddl::builder::Filling;
+use crate::ddl::builder::begin_filling;
 use crate::ddl::{Ddl, SchemaChanges};
+use crate::exec::triggers::{Event, Firing};
 use crate::exec::{Memory, Meters};
 use crate::expr::EvalContext;
 use crate::interrupt;
-use crate::notify::listeners::Change;
 use crate::plan::needs::Needs;
 use crate::plan::readable::readable;
 use crate::plan::{BoundCopy, CopyTarget, ExplainOptions, Planned, QueryPlan, Utility, plan_view};
 use crate::role::denied;
+use crate::session::listeners::Change;
+use crate::settings::is_identity;
+use crate::settings::{Settings, flatten};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
@@ -921,7 +922,8 @@ impl Session {
                     && super::ranges::can_load(self.node.db(), table, copy.has_keys())
                     && txn.has_made(table, &self.node.catalog())
                 {
-                    let filling = Filling::begin(&self.node, &mut txn.txn, &mut txn.changes, table).await?;
+                    let filling =
+                        begin_filling(self.node.env(), &mut txn.txn, &mut txn.changes, table).await?;
                     copy.load_with(filling);
                 }
                 self.copy = Some(Box::new(copy));
@@ -1019,7 +1021,7 @@ impl Session {
         let (Some(copy), Some(txn)) = (self.copy.as_deref_mut(), self.txn.as_deref_mut()) else {
             return Err(SqlError::new(SqlState::PROTOCOL_VIOLATION, "COPY data without COPY"));
         };
-        copy.push(&self.node, &mut txn.txn, data).await
+        copy.push(self.node.env(), &mut txn.txn, data).await
     }
 
     /// A chunk of COPY FROM, or its end, where users' routines run for the rows.
@@ -1042,7 +1044,7 @@ impl Session {
             return Err(SqlError::new(SqlState::PROTOCOL_VIOLATION, "COPY end without COPY"));
         };
         if !calls {
-            copy.finish(&self.node, &mut txn.txn).await?;
+            copy.finish(self.node.env(), &mut txn.txn).await?;
         }
         let (rows, last) = (copy.rows(), copy.last);
         txn.statements += 1;
@@ -1121,7 +1123,8 @@ impl Means {
         verb: &'static str,
     ) -> Ddl<'a> {
         Ddl {
-            node,
+            node: node.env(),
+            sessions: &**node,
             isolation,
             txn,
             changes,
@@ -1296,5 +1299,5 @@ pub(super) fn verb(utility: &Utility) -> &'static str {
 }
 
 fn count_nodes(node: &crate::plan::physical::Node) -> usize {
-    1 + crate::exec::children(node).into_iter().map(count_nodes).sum::<usize>()
+    1 + crate::plan::physical::children(node).into_iter().map(count_nodes).sum::<usize>()
 }

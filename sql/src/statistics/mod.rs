@@ -9,7 +9,6 @@
 //! fail open transactions. Its results have a system table of their own, and the planner uses
 //! whichever result is newer.
 
-mod activity;
 pub(crate) mod sample;
 mod store;
 pub mod worker;
@@ -20,9 +19,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
+use crate::catalog::activity::{Activity, ActivityDeltas};
 use crate::catalog::{Oid, TableDesc, TableStats};
 
-pub use activity::{Activity, ActivityDeltas, RowChange, TableKey};
 use store::AutoStats;
 
 /// A node's cache of the two system tables, and the activity that it has not stored yet.

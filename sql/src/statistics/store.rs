@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_txn::Txn;
 use prost::Message;
 
-use super::{Activity, TableKey};
+use crate::catalog::activity::{Activity, TableKey};
 use crate::catalog::codec::StoredStats;
 use crate::catalog::store::{scan_all, system_key};
 use crate::catalog::{Oid, TableDesc, TableStats};

@@ -12,10 +12,10 @@ use cairn_txn::{CancelToken, Isolation, Txn, TxnError, TxnOptions};
 
 use super::sample::Sample;
 use super::store::{self, AutoStats};
-use super::{ActivityDeltas, TableKey};
+use crate::catalog::activity::{ActivityDeltas, TableKey};
 use crate::catalog::{Oid, TableDesc, TableStats};
-use crate::session::SqlNode;
-use crate::session::settings::{Settings, parse_bool};
+use crate::exec::ExecEnv;
+use crate::settings::{Settings, parse_bool};
 use crate::{Result, SqlState};
 
 /// Interval at which the worker checks whether `autovacuum_naptime` has passed.
@@ -32,7 +32,7 @@ const STABLE_PAUSE_FACTOR: u64 = 100;
 const RESIZED_PAUSE_FACTOR: u64 = 10;
 
 /// Starts the node's worker, which ends with the node.
-pub fn start(node: &Arc<SqlNode>) {
+pub fn start(node: &Arc<ExecEnv>) {
     let runtime = &node.db().store().env().runtime;
     let (node, timer) = (Arc::downgrade(node), runtime.clone());
     let task = async move {
@@ -99,7 +99,7 @@ impl Policy {
 }
 
 impl Worker {
-    async fn run_round(&mut self, node: &SqlNode) -> Result<()> {
+    async fn run_round(&mut self, node: &ExecEnv) -> Result<()> {
         self.flush(node).await?;
         reload(node).await?;
         if !node.db().has_lease() {
@@ -144,7 +144,7 @@ impl Worker {
     }
 
     /// Applies PostgreSQL's rule (changed rows > threshold + scale factor * rows) and the pauses.
-    fn is_due(&self, node: &SqlNode, table: &TableDesc, policy: &Policy) -> bool {
+    fn is_due(&self, node: &ExecEnv, table: &TableDesc, policy: &Policy) -> bool {
         if !policy.is_enabled {
             return false;
         }
@@ -165,13 +165,13 @@ impl Worker {
     }
 
     /// Adds the node's pending deltas to the stored counters.
-    async fn flush(&mut self, node: &SqlNode) -> Result<()> {
+    async fn flush(&mut self, node: &ExecEnv) -> Result<()> {
         self.write_unflushed(node).await?;
         self.unflushed = Some(take_pending(node));
         self.write_unflushed(node).await
     }
 
-    async fn write_unflushed(&mut self, node: &SqlNode) -> Result<()> {
+    async fn write_unflushed(&mut self, node: &ExecEnv) -> Result<()> {
         let Some(deltas) = self.unflushed.take() else { return Ok(()) };
         let outcome = write_deltas(node, &deltas).await;
         // After an ambiguous commit, a retry could count the rows twice.
@@ -183,7 +183,7 @@ impl Worker {
 }
 
 /// Moves the pending deltas into the cached counters, so that readers see no change, and returns them.
-fn take_pending(node: &SqlNode) -> ActivityDeltas {
+fn take_pending(node: &ExecEnv) -> ActivityDeltas {
     let mut pending = node.statistics.pending.lock();
     let (mut stored, catalog) = (node.statistics.stored.lock(), node.catalog());
     for table in pending.tables().into_iter().filter_map(|table| catalog.get(table)) {
@@ -193,7 +193,7 @@ fn take_pending(node: &SqlNode) -> ActivityDeltas {
     std::mem::take(&mut *pending)
 }
 
-async fn write_deltas(node: &SqlNode, deltas: &ActivityDeltas) -> Result<()> {
+async fn write_deltas(node: &ExecEnv, deltas: &ActivityDeltas) -> Result<()> {
     let tables = deltas.tables();
     if tables.is_empty() {
         return Ok(());
@@ -213,7 +213,7 @@ async fn write_deltas(node: &SqlNode, deltas: &ActivityDeltas) -> Result<()> {
 }
 
 /// Loads all counters, and the automatic statistics that have changed, into the node's cache.
-async fn reload(node: &SqlNode) -> Result<()> {
+async fn reload(node: &ExecEnv) -> Result<()> {
     let cache = &node.statistics;
     let mut txn = begin_read(node).await?;
     let all = store::read_all_activity(&mut txn).await?;
@@ -231,7 +231,7 @@ async fn reload(node: &SqlNode) -> Result<()> {
     Ok(())
 }
 
-async fn remove_dropped(node: &SqlNode) -> Result<()> {
+async fn remove_dropped(node: &ExecEnv) -> Result<()> {
     let catalog = node.catalog();
     let mut dropped: Vec<Oid> = node.statistics.stored.lock().keys().copied().collect();
     dropped.retain(|table| catalog.get(*table).is_none());
@@ -247,7 +247,7 @@ async fn remove_dropped(node: &SqlNode) -> Result<()> {
 
 /// Scans a table and stores its row count and statistics. A table that is below the threshold in
 /// both size and changes only has its row count corrected.
-async fn analyze(node: &SqlNode, table: &Arc<TableDesc>, policy: &Policy) -> Result<()> {
+async fn analyze(node: &ExecEnv, table: &Arc<TableDesc>, policy: &Policy) -> Result<()> {
     let (env, storage) = (node.db().store().env(), TableKey::of(table).storage);
     let before = node.statistics.activity(table);
     let began = env.clock.wall_micros();
@@ -298,7 +298,7 @@ async fn analyze(node: &SqlNode, table: &Arc<TableDesc>, policy: &Policy) -> Res
     Ok(())
 }
 
-async fn begin_read(node: &SqlNode) -> Result<Txn> {
+async fn begin_read(node: &ExecEnv) -> Result<Txn> {
     let options =
         TxnOptions { isolation: Isolation::ReadCommitted, read_only: true, ..TxnOptions::default() };
     let mut txn = node.db().begin(options);
@@ -306,16 +306,16 @@ async fn begin_read(node: &SqlNode) -> Result<Txn> {
     Ok(txn)
 }
 
-async fn begin_write(node: &SqlNode) -> Result<Txn> {
+async fn begin_write(node: &ExecEnv) -> Result<Txn> {
     let mut txn = node.db().begin(TxnOptions::default());
     txn.begin_statement().await?;
     Ok(txn)
 }
 
-fn cluster_settings(node: &SqlNode) -> Settings {
+fn cluster_settings(node: &ExecEnv) -> Settings {
     Settings::of_cluster("postgres", &node.catalog().roles)
 }
 
-fn nanos(node: &SqlNode) -> u64 {
+fn nanos(node: &ExecEnv) -> u64 {
     node.db().store().env().clock.monotonic_nanos()
 }

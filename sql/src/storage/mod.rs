@@ -5,6 +5,10 @@
 //! secondary entry's value is empty, or (unique, no NULLs: R2) the row's encoded primary key. An inverted index has an
 //! entry for each of a row's terms, a byte string that stands for the columns.
 
+use crate::catalog::Oid;
+
+use bytes::Bytes;
+
 pub mod check;
 pub mod entries;
 pub mod entry;
@@ -59,3 +63,9 @@ pub mod ids {
 pub const MAX_VALUE_BYTES: usize = 3 << 20;
 /// Largest encoded key.
 pub const MAX_KEY_BYTES: usize = 64 << 10;
+
+/// Key in the lock table that stands for a catalog object.
+pub fn object_lock(id: Oid) -> Bytes {
+    let [a, b, c, d] = id.to_be_bytes();
+    Bytes::copy_from_slice(&[OBJECT_LOCK, a, b, c, d])
+}

@@ -7,7 +7,7 @@ use crate::nodes::{Client, with_nodes};
 /// Runs a test with a client at the leaseholder and one at another node, which has loaded table `t`.
 fn with_loaded_table<F: Future<Output = ()> + Send + 'static>(test: fn(Client, Client) -> F) {
     with_nodes(1, move |_world, nodes| async move {
-        nodes.iter().for_each(worker::start);
+        nodes.iter().for_each(|node| worker::start(node.env()));
         let (near, mut far) = (Client::new(&nodes[0], 1), Client::new(&nodes[1], 2));
         far.sql("CREATE TABLE t (k int PRIMARY KEY, v int, note text); CREATE INDEX t_v ON t (v)").await;
         far.sql("INSERT INTO t SELECT i, 1 FROM generate_series(1, 2000) i").await;

@@ -134,7 +134,7 @@ fn a_temporary_table_that_was_collected_is_not_taken_for_empty() {
             forget(&cluster, first, is_given_up).await;
             // Nothing is collected before there is a threshold.
             other.sql("VACUUM t").await;
-            garbage::collect(&near).await.expect("collects");
+            garbage::collect(near.env()).await.expect("collects");
             let outcome = client.run("SELECT n FROM mine").await.map_err(|error| error.state());
             assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN), "given up: {is_given_up}");
         });
@@ -168,7 +168,7 @@ fn nothing_goes_on_with_temporary_relations_that_were_collected() {
         let cluster = Cluster::new(1, config());
         cluster.run(async {
             let (near, mut client) = forgotten(&cluster, makes).await;
-            garbage::collect(&near).await.expect("collects");
+            garbage::collect(near.env()).await.expect("collects");
             let outcome = client.run(uses).await.map_err(|error| error.state());
             assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN), "{uses}");
         });
@@ -193,7 +193,7 @@ fn a_collector_that_is_cut_short_leaves_no_temporary_table_that_passes_for_whole
         let is_through = cluster.run(async {
             let (near, mut client) = forgotten(&cluster, TABLE).await;
             // It goes at each place where it waits, as with its node or its lease.
-            let (mut collects, mut left) = (Box::pin(garbage::collect(&near)), polls);
+            let (mut collects, mut left) = (Box::pin(garbage::collect(near.env())), polls);
             let is_through = std::future::poll_fn(|context| {
                 left -= 1;
                 let is_through = collects.as_mut().poll(context).is_ready();
@@ -263,7 +263,7 @@ fn a_cursor_over_a_collected_temporary_table_fails() {
     cluster.run(async {
         let makes = format!("BEGIN; {TABLE}; COMMIT; BEGIN; DECLARE c CURSOR FOR TABLE mine");
         let (near, mut client) = forgotten(&cluster, &makes).await;
-        garbage::collect(&near).await.expect("collects");
+        garbage::collect(near.env()).await.expect("collects");
         let outcome = client.run("FETCH ALL FROM c").await.map_err(|error| error.state());
         assert_eq!(outcome, Err(SqlState::ADMIN_SHUTDOWN));
     });

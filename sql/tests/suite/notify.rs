@@ -131,7 +131,7 @@ fn a_node_that_has_missed_some_ends_its_listeners() {
         for _ in 0..3 {
             sql(&mut client, "NOTIFY c, 'next'").await;
             runtime.sleep(Duration::from_secs(70)).await;
-            cairn_sql::ddl::garbage::collect(&near).await.expect("collects");
+            cairn_sql::ddl::garbage::collect(near.env()).await.expect("collects");
         }
         world.line.set_always(None);
         runtime.sleep(Duration::from_secs(15)).await;

@@ -1,6 +1,6 @@
 //! Statements and transactions that a schema change overtakes, or that were planned before it.
 
-use cairn_sql::session::Format;
+use cairn_sql::copy::Format;
 use cairn_sql::{Result, SqlState};
 
 use crate::nodes::{Client, with_node, with_nodes};

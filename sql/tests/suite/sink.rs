@@ -5,8 +5,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use cairn_kv::seam::BoxFuture;
+use cairn_sql::copy::Format;
 use cairn_sql::plan::OutputColumn;
-use cairn_sql::session::{Format, ResultSink, Severity};
+use cairn_sql::session::{ResultSink, Severity};
 use cairn_sql::types::{Datum, TextContext, Type, text_of};
 use cairn_sql::{Result, SqlError};
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use crate::nodes::{Client, with_node};
 use cairn_sql::batch::Column;
 use cairn_sql::catalog::system::{
-    CatalogSource, Row, Rows, SequenceEntry, SessionEntry, SettingEntry, SystemView, all_views,
-    constraint_oid, definition, lookup,
+    CatalogSource, Row, Rows, SequenceEntry, SessionEntry, SettingEntry, SystemView, all_views, lookup,
 };
 use cairn_sql::catalog::{ColumnDesc, IndexColumn, IndexDesc, RelationKind, SequenceDesc, TableDesc, oids};
 use cairn_sql::expr::{EvalContext, SessionView};
 use cairn_sql::func;
-use cairn_sql::session::settings::{Context, Described};
+use cairn_sql::settings::{Context, Described};
+use cairn_sql::system::{constraint_oid, definition};
 use cairn_sql::types::{Datum, TextContext, Type, TypeKind, modifier, parse_text, text_of};
 
 struct Sample;

@@ -1,166 +1,32 @@
-//! System views: `pg_catalog` and `information_schema`, computed from the catalog.
+//! Descriptors of system views, and the interface through which the views read the catalog.
 //!
-//! A view is a file: its columns (PostgreSQL 15's, in order) and a function from a [`CatalogSource`]
-//! to rows. What Cairn has no objects for is listed in `empty`.
+//! The views themselves are defined in `cairn-sql-system`, which calls [`register`].
+
+pub mod figures;
+pub mod inspect;
+mod kept;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
+use cairn_kv::seam::BoxFuture;
 use cairn_txn::LockEntry;
 
+use self::figures::{Key, Taken};
+use self::inspect::{Inspected, StoreRows, Wanted};
+use super::activity::Activity;
 use super::cache::CatalogView;
 use super::dependency::Part;
-use super::privilege::{Granted, Rights};
+use super::privilege::Rights;
 use super::{ColumnDesc, Oid, RelationKind, SequenceDesc, TableDesc, TableStats, namespace, oids};
 use crate::Result;
 use crate::batch::Batch;
-use crate::inspect::{self, Inspected, StoreRows, Wanted};
 use crate::role::{Roles, denied};
 use crate::session::ConnectionInfo;
-use crate::session::figures::{Key, Taken};
-use crate::session::settings::Described;
-use crate::statistics::Activity;
+use crate::settings::Described;
 use crate::types::{Datum, TextContext, TypeKind};
 
-pub use crate::plan::physical::Row;
-
-/// Declares a file's view, whose rows its function `rows` makes.
-macro_rules! view {
-    ($schema:ident $name:literal $oid:literal { $($column:literal $kind:ident),* $(,)? }) => {
-        pub(super) static VIEW: super::SystemView = super::SystemView {
-            schema: $schema,
-            name: $name,
-            oid: $oid,
-            columns: &[$(($column, crate::types::TypeKind::$kind)),*],
-            rows: super::Rows::Catalog(rows),
-        };
-    };
-}
-
-/// Declares several views of a file, each with the function that makes its rows.
-macro_rules! views {
-    ($schema:ident { $($view:ident $name:literal $oid:literal $rows:ident { $($column:literal $kind:ident),* $(,)? })* }) => {
-        $(pub(super) static $view: super::SystemView = super::SystemView {
-            schema: $schema,
-            name: $name,
-            oid: $oid,
-            columns: &[$(($column, crate::types::TypeKind::$kind)),*],
-            rows: super::Rows::Catalog($rows),
-        };)*
-    };
-}
-
-/// Declares a view without rows.
-macro_rules! empty {
-    ($view:ident $schema:ident $name:literal $oid:literal { $($column:literal $kind:ident),* $(,)? }) => {
-        static $view: SystemView = SystemView {
-            schema: $schema,
-            name: $name,
-            oid: $oid,
-            columns: &[$(($column, $kind)),*],
-            rows: Rows::Catalog(|_| Vec::new()),
-        };
-    };
-}
-
-mod cell;
-mod constraints;
-pub mod definition;
-mod empty;
-mod information_attributes;
-mod information_characters;
-mod information_check_constraints;
-mod information_columns;
-mod information_constraint_column_usage;
-mod information_domains;
-mod information_elements;
-mod information_enabled_roles;
-mod information_key_column_usage;
-mod information_parameters;
-mod information_privileges;
-mod information_referential_constraints;
-mod information_routines;
-mod information_schema_catalog_name;
-mod information_schemata;
-mod information_sequences;
-mod information_table_constraints;
-mod information_tables;
-mod information_triggers;
-mod information_type;
-mod information_usage;
-mod information_views;
-mod kept;
-pub mod partition;
-mod pg_aggregate;
-mod pg_am;
-mod pg_attrdef;
-mod pg_attribute;
-mod pg_auth_members;
-mod pg_authid;
-mod pg_cast;
-mod pg_class;
-mod pg_collation;
-mod pg_constraint;
-mod pg_cursors;
-mod pg_database;
-mod pg_db_role_setting;
-mod pg_default_acl;
-mod pg_depend;
-mod pg_description;
-mod pg_enum;
-mod pg_event_trigger;
-mod pg_extension;
-mod pg_group;
-mod pg_index;
-mod pg_indexes;
-mod pg_inherits;
-mod pg_init_privs;
-mod pg_language;
-mod pg_largeobject;
-mod pg_locks;
-mod pg_matviews;
-mod pg_namespace;
-mod pg_opclass;
-mod pg_operator;
-mod pg_partitioned_table;
-mod pg_policy;
-mod pg_prepared_statements;
-mod pg_proc;
-mod pg_range;
-mod pg_rewrite;
-mod pg_roles;
-pub(crate) mod pg_rules;
-mod pg_sequence;
-mod pg_sequences;
-mod pg_settings;
-mod pg_shadow;
-mod pg_shdepend;
-mod pg_stat_activity;
-mod pg_stat_archiver;
-mod pg_stat_bgwriter;
-mod pg_stat_database;
-mod pg_stat_relations;
-mod pg_stat_ssl;
-mod pg_stat_statements;
-mod pg_stats;
-mod pg_tables;
-mod pg_tablespace;
-mod pg_timezone_names;
-mod pg_trigger;
-mod pg_ts;
-mod pg_type;
-mod pg_views;
-mod relation;
-pub mod routine;
-mod standard_domains;
-
-pub use cell::{HEAP, constraint_oid, natural_storage, visible};
-pub use information_type::type_property;
 pub use kept::KeptViews;
-pub use pg_description::comment;
-pub use pg_opclass::operator_class;
-pub use relation::{Relation, find_relation, is_visible};
-pub use standard_domains::STANDARD_DOMAINS;
 
 /// A system view.
 #[derive(Debug)]
@@ -191,143 +57,46 @@ pub enum Rows {
     Store(fn(&Inspected, &Wanted) -> Result<Box<dyn StoreRows>>),
 }
 
-static VIEWS: &[&SystemView] = &[
-    &pg_class::VIEW,
-    &pg_namespace::VIEW,
-    &pg_attribute::VIEW,
-    &pg_type::VIEW,
-    &pg_enum::VIEW,
-    &pg_event_trigger::VIEW,
-    &pg_range::VIEW,
-    &pg_extension::VIEW,
-    &pg_extension::PG_AVAILABLE_EXTENSIONS,
-    &pg_extension::PG_AVAILABLE_EXTENSION_VERSIONS,
-    &pg_index::VIEW,
-    &pg_constraint::VIEW,
-    &pg_attrdef::VIEW,
-    &pg_depend::VIEW,
-    &pg_shdepend::VIEW,
-    &pg_am::VIEW,
-    &pg_proc::VIEW,
-    &pg_trigger::VIEW,
-    &pg_rules::VIEW,
-    &pg_policy::VIEW,
-    &pg_policy::PG_POLICIES,
-    &pg_operator::VIEW,
-    &pg_aggregate::VIEW,
-    &pg_database::VIEW,
-    &pg_db_role_setting::VIEW,
-    &pg_default_acl::VIEW,
-    &pg_description::VIEW,
-    &pg_description::SHARED,
-    &pg_roles::VIEW,
-    &pg_authid::VIEW,
-    &pg_shadow::VIEW,
-    &pg_shadow::PG_USER,
-    &pg_auth_members::VIEW,
-    &pg_group::VIEW,
-    &pg_collation::VIEW,
-    &pg_settings::VIEW,
-    &pg_stat_activity::VIEW,
-    &pg_sequence::VIEW,
-    &pg_sequences::VIEW,
-    &pg_tables::VIEW,
-    &pg_views::VIEW,
-    &pg_matviews::VIEW,
-    &pg_rewrite::VIEW,
-    &pg_indexes::VIEW,
-    &pg_inherits::VIEW,
-    &pg_partitioned_table::VIEW,
-    &pg_tablespace::VIEW,
-    &pg_cast::VIEW,
-    &pg_locks::VIEW,
-    &pg_init_privs::VIEW,
-    &pg_language::VIEW,
-    &pg_largeobject::PAGES,
-    &pg_largeobject::OBJECTS,
-    &pg_opclass::VIEW,
-    &pg_opclass::FAMILIES,
-    &pg_stats::VIEW,
-    &pg_cursors::VIEW,
-    &pg_prepared_statements::VIEW,
-    &pg_stat_archiver::VIEW,
-    &pg_stat_bgwriter::VIEW,
-    &pg_stat_database::VIEW,
-    &pg_stat_database::CONFLICTS,
-    &pg_stat_ssl::VIEW,
-    &pg_stat_statements::STATEMENTS,
-    &pg_stat_statements::INFO,
-    &pg_stat_relations::STATIO_ALL_INDEXES,
-    &pg_stat_relations::STATIO_ALL_SEQUENCES,
-    &pg_stat_relations::STATIO_ALL_TABLES,
-    &pg_stat_relations::STATIO_USER_INDEXES,
-    &pg_stat_relations::STATIO_USER_SEQUENCES,
-    &pg_stat_relations::STATIO_USER_TABLES,
-    &pg_stat_relations::STAT_ALL_INDEXES,
-    &pg_stat_relations::STAT_ALL_TABLES,
-    &pg_stat_relations::STAT_USER_INDEXES,
-    &pg_stat_relations::STAT_USER_TABLES,
-    &pg_timezone_names::VIEW,
-    &pg_ts::CONFIG,
-    &pg_ts::CONFIG_MAP,
-    &pg_ts::DICT,
-    &pg_ts::PARSER,
-    &pg_ts::TEMPLATE,
-    &information_enabled_roles::VIEW,
-    &information_enabled_roles::APPLICABLE,
-    &information_enabled_roles::ADMINISTRABLE,
-    &information_attributes::VIEW,
-    &information_attributes::TYPES,
-    &information_characters::SETS,
-    &information_characters::COLLATIONS,
-    &information_characters::COLLATIONS_OF_SETS,
-    &information_domains::VIEW,
-    &information_domains::CONSTRAINTS,
-    &information_domains::BELOW,
-    &information_domains::OF_COLUMNS,
-    &information_domains::TYPES_OF_COLUMNS,
-    &information_elements::VIEW,
-    &information_elements::ALL_TYPES,
-    &information_usage::TABLES_OF_VIEWS,
-    &information_usage::COLUMNS_OF_VIEWS,
-    &information_usage::ROUTINES_OF_VIEWS,
-    &information_usage::ROUTINES_OF_CHECKS,
-    &information_usage::TABLES_OF_CONSTRAINTS,
-    &information_usage::COLUMNS_OF_COLUMNS,
-    &information_usage::COLUMNS_OF_TRIGGERS,
-    &information_schema_catalog_name::VIEW,
-    &information_sequences::VIEW,
-    &information_tables::VIEW,
-    &information_privileges::OF_TABLES,
-    &information_privileges::OF_TABLES_TO_ROLES,
-    &information_privileges::OF_COLUMNS,
-    &information_privileges::OF_COLUMNS_TO_ROLES,
-    &information_privileges::OF_ROUTINES,
-    &information_privileges::OF_ROUTINES_TO_ROLES,
-    &information_privileges::OF_TYPES,
-    &information_privileges::OF_TYPES_TO_ROLES,
-    &information_privileges::USAGE,
-    &information_privileges::USAGE_TO_ROLES,
-    &information_triggers::VIEW,
-    &information_routines::VIEW,
-    &information_parameters::VIEW,
-    &information_views::VIEW,
-    &information_columns::VIEW,
-    &information_schemata::VIEW,
-    &information_key_column_usage::VIEW,
-    &information_table_constraints::VIEW,
-    &information_check_constraints::VIEW,
-    &information_constraint_column_usage::VIEW,
-    &information_referential_constraints::VIEW,
-];
+/// A constant row, for callers that evaluate plans of constants.
+pub type Row = Vec<Datum>;
+
+/// Schema of the catalog's views.
+pub const PG_CATALOG: &str = "pg_catalog";
+
+/// Schema of the standard's views.
+pub const INFORMATION_SCHEMA: &str = "information_schema";
+
+/// The system views of this build. They are defined in a higher crate, next to the functions that
+/// produce their rows.
+#[derive(Debug)]
+struct Registry {
+    /// The views of `pg_catalog` and `information_schema`.
+    listed: Vec<&'static SystemView>,
+    /// The tables of `cairn_internal`, which `pg_class` does not list.
+    internal: Vec<&'static SystemView>,
+}
+
+static REGISTRY: OnceLock<Registry> = OnceLock::new();
+
+/// Registers the system views. Must be called before any is looked up; later calls have no effect.
+pub fn register(
+    listed: impl Iterator<Item = &'static SystemView>,
+    internal: impl Iterator<Item = &'static SystemView>,
+) {
+    REGISTRY.get_or_init(|| Registry { listed: listed.collect(), internal: internal.collect() });
+}
+
+fn registry() -> &'static Registry {
+    REGISTRY.get().expect("system views are registered at startup")
+}
 
 /// All system views that clients' catalogs list.
 pub fn all_views() -> impl Iterator<Item = &'static SystemView> {
-    VIEWS.iter().chain(empty::VIEWS).copied()
+    registry().listed.iter().copied()
 }
 
 /// Descriptors of all system views by OID, for those who ask for the type of their rows.
-static DESCRIBED: LazyLock<BTreeMap<Oid, TableDesc>> = LazyLock::new(|| {
+pub static DESCRIBED: LazyLock<BTreeMap<Oid, TableDesc>> = LazyLock::new(|| {
     let described = |view: &'static SystemView| {
         let columns = view.columns.iter().zip(1..).map(|((name, kind), attnum)| ColumnDesc {
             name: (*name).to_owned(),
@@ -335,14 +104,14 @@ static DESCRIBED: LazyLock<BTreeMap<Oid, TableDesc>> = LazyLock::new(|| {
             attnum,
             ..ColumnDesc::default()
         });
-        let is_standard = view.schema == cell::INFORMATION_SCHEMA;
+        let is_standard = view.schema == INFORMATION_SCHEMA;
         let desc = TableDesc {
             id: view.oid,
             schema: if is_standard { oids::INFORMATION_SCHEMA } else { oids::PG_CATALOG },
             name: view.name.to_owned(),
             kind: RelationKind::View,
             columns: columns.collect(),
-            owner: cell::OWNER,
+            owner: oids::POSTGRES_ROLE,
             ..TableDesc::default()
         };
         (view.oid, desc)
@@ -357,9 +126,9 @@ pub fn described(oid: Oid) -> Option<&'static TableDesc> {
 
 /// Finds a system view; without a schema, one of `pg_catalog`.
 pub fn lookup(schema: Option<&str>, name: &str) -> Option<&'static SystemView> {
-    let schema = schema.unwrap_or(cell::PG_CATALOG);
+    let schema = schema.unwrap_or(PG_CATALOG);
     if schema == inspect::SCHEMA {
-        return inspect::lookup(name);
+        return registry().internal.iter().copied().find(|view| view.name == name);
     }
     all_views().find(|v| v.name == name && v.schema == schema)
 }
@@ -386,14 +155,14 @@ impl SystemView {
     }
 
     /// A row with some columns given and NULL in the others.
-    fn row(&self, cells: &[(&str, Datum)]) -> Row {
+    pub fn row(&self, cells: &[(&str, Datum)]) -> Row {
         let mut row = vec![Datum::Null; self.columns.len()];
         self.set(&mut row, cells);
         row
     }
 
     /// A row of names, with that of the database in each column of a catalog.
-    fn row_of_names(&self, database: &str, names: &[&str]) -> Row {
+    pub fn row_of_names(&self, database: &str, names: &[&str]) -> Row {
         let mut names = names.iter();
         let cell = |(column, _): &(&str, TypeKind)| match column.ends_with("_catalog") {
             true => Datum::text(database),
@@ -403,7 +172,7 @@ impl SystemView {
     }
 
     /// Gives some columns of a row their values.
-    fn set(&self, row: &mut Row, cells: &[(&str, Datum)]) {
+    pub fn set(&self, row: &mut Row, cells: &[(&str, Datum)]) {
         // Cells come in the columns' order, so that each search goes on behind the last.
         let mut at = 0;
         for (name, value) in cells {
@@ -621,6 +390,10 @@ pub trait CatalogSource: Send + Sync {
     fn sessions(&self) -> Vec<SessionEntry> {
         Vec::new()
     }
+    /// Fetches the sessions of other nodes, which [`CatalogSource::sessions`] then includes.
+    fn fetch_remote_sessions(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
     /// All locks, as they were looked up before.
     fn locks(&self) -> Arc<[LockEntry]> {
         Arc::new([])
@@ -680,84 +453,4 @@ pub fn schemas(source: &(impl CatalogSource + ?Sized)) -> Vec<Arc<TableDesc>> {
     all.extend(namespace::built_in().map(Arc::new));
     all.sort_by_key(|s| s.id);
     all
-}
-
-/// A schema's name by OID (empty when it is gone).
-pub fn schema_name(source: &dyn CatalogSource, oid: Oid) -> String {
-    source.schema_name(oid)
-}
-
-/// The OID of a session's database.
-fn database_oid(source: &dyn CatalogSource, name: &str) -> Oid {
-    let databases = source.databases();
-    databases.iter().find(|database| database.name == name).map_or(cell::POSTGRES_DATABASE, |found| found.id)
-}
-
-/// Schema and name of a type as `pg_type` has them.
-fn type_name(source: &dyn CatalogSource, types: &[Arc<TableDesc>], kind: TypeKind) -> (Oid, String) {
-    let scalar = kind.element().unwrap_or(kind).oid();
-    match types.iter().find(|ty| ty.id == scalar) {
-        Some(ty) => (ty.schema, if kind.is_array() { format!("_{}", ty.name) } else { ty.name.clone() }),
-        None => (schema_of_builtin(source, kind), kind.name().to_owned()),
-    }
-}
-
-/// The extension that a type belongs to, once somebody has created that.
-fn extension_of(source: &dyn CatalogSource, kind: TypeKind) -> Option<Arc<TableDesc>> {
-    let name = kind.element().unwrap_or(kind).name();
-    let all = if kind.is_extension() { source.extensions() } else { Vec::new() };
-    all.into_iter().find(|extension| extension.name == name)
-}
-
-fn schema_of_builtin(source: &dyn CatalogSource, kind: TypeKind) -> Oid {
-    extension_of(source, kind).map_or(super::oids::PG_CATALOG, |extension| extension.schema)
-}
-
-/// Whether the standard's views show a table or view to the session: who has no right there sees nothing of it.
-fn is_shown(source: &dyn CatalogSource, table: &TableDesc) -> bool {
-    may_somewhere(source, table, Rights::of(table.kind))
-}
-
-/// Whether they show its constraints and triggers: who may only read it sees none.
-fn shows_rules(source: &dyn CatalogSource, table: &TableDesc) -> bool {
-    may_somewhere(source, table, Rights::of(table.kind).without(Rights::SELECT))
-}
-
-/// Whether the session owns a table or view, or has one of some rights on it or on one of its columns.
-fn may_somewhere(source: &dyn CatalogSource, table: &TableDesc, rights: Rights) -> bool {
-    let of_column = |attnum| source.may(table, Part::Column(attnum), rights.within(Rights::OF_COLUMN));
-    source.may(table, Part::Whole, rights) || table.columns.iter().any(|column| of_column(column.attnum))
-}
-
-/// Tables without the sequences.
-fn tables(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
-    source.relations().into_iter().filter(|t| t.kind == super::RelationKind::Table).collect()
-}
-
-/// The users' views.
-fn views(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
-    source.relations().into_iter().filter(|table| table.is_view()).collect()
-}
-
-/// Sequences with their parameters.
-fn sequences(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, SequenceEntry)> {
-    let sequences = source.relations().into_iter().filter(|t| t.kind == super::RelationKind::Sequence);
-    sequences.filter_map(|t| source.sequence(t.id).map(|s| (t, s))).collect()
-}
-
-/// Who has which rights on an object or a column; NULL: as it is by default.
-fn grants(roles: &Roles, object: &TableDesc, part: Part) -> Datum {
-    object.grants.get(&part).map_or(Datum::Null, |list| shown_grants(roles, list))
-}
-
-/// A list as `aclitem[]`.
-pub fn shown_grants(roles: &Roles, list: &[Granted]) -> Datum {
-    Datum::array(TypeKind::Aclitem, list.iter().map(|granted| Datum::text(granted.show(roles))).collect())
-}
-
-/// Name of the role that owns something.
-fn owner_name(roles: &Roles, object: &TableDesc) -> String {
-    roles
-        .get(object.owner)
-        .map_or_else(|| format!("unknown (OID={})", object.owner), |role| role.name.clone())
 }

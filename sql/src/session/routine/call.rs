@@ -10,11 +10,11 @@ use super::{Kept, MAX_DEPTH, Routine};
 use crate::ast::DoBlock;
 use crate::batch::Batch;
 use crate::catalog::privilege::Rights;
-use crate::catalog::trigger::{TriggerDesc, TriggerTiming};
+use crate::catalog::trigger::TriggerTiming;
 use crate::catalog::{RoutineDesc, TableDesc};
 use crate::ddl::SchemaChanges;
 use crate::exec::spill::Buffer;
-use crate::exec::triggers::TransitionTables;
+use crate::exec::triggers::Firing;
 use crate::expr::{Called, EvalContext, Program, Scalar};
 use crate::func::{UPDATE_TRIGGER, updated};
 use crate::plan::needs::Needs;
@@ -23,44 +23,6 @@ use crate::session::view::SettingChange;
 use crate::session::{ResultSink, Session};
 use crate::types::{Datum, Field, Record, TypeKind};
 use crate::{Result, SqlError, SqlState};
-
-/// What a trigger runs for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum Event {
-    Insert,
-    Update,
-    Delete,
-    Truncate,
-}
-
-impl Event {
-    /// As TG_OP has it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Event::Insert => "INSERT",
-            Event::Update => "UPDATE",
-            Event::Delete => "DELETE",
-            Event::Truncate => "TRUNCATE",
-        }
-    }
-}
-
-/// A trigger that is to run.
-pub struct Firing<'a> {
-    /// The table.
-    pub table: &'a Arc<TableDesc>,
-    /// The trigger.
-    pub trigger: &'a TriggerDesc,
-    /// Why.
-    pub event: Event,
-    /// The row before; of statements, none.
-    pub old: Option<Datum>,
-    /// The row after, likewise.
-    pub new: Option<Datum>,
-    /// Transition tables with their rows.
-    pub tables: TransitionTables,
-}
 
 /// Where a session was before it went inside of a statement.
 struct Before {

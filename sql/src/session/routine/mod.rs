@@ -29,8 +29,7 @@ use crate::types::{Field, Type, TypeKind};
 
 use super::constraints::Timing;
 use super::notice_queue::NoticeQueue;
-use super::settings::{Modes, Saved};
-pub use call::{Event, Firing};
+use crate::settings::{Modes, Saved};
 use prepare::Ready;
 pub(super) use statement::Collected;
 

@@ -11,6 +11,7 @@ use super::rows::{Output, Rows, fields};
 use super::run::in_statement;
 use crate::ast::{Execute, Statement};
 use crate::catalog::TableDesc;
+use crate::copy::Format;
 use crate::exec::{Memory, Meters};
 use crate::expr::EvalContext;
 use crate::plan::{OutputColumn, Planned, Utility};
@@ -18,7 +19,7 @@ use crate::session::fill::QueryInputs;
 use crate::session::plan_cache::Compiled;
 use crate::session::portal::{Running, utility_of};
 use crate::session::run::read_only;
-use crate::session::{Format, ResultSink, Session, Severity, Work};
+use crate::session::{ResultSink, Session, Severity, Work};
 use crate::types::{Datum, Field, TextContext, Type};
 use crate::{Result, SqlError, SqlState};
 

@@ -1,5 +1,6 @@
 //! `pg_stat_ssl`: how the connections of the node's sessions are encrypted.
 
+use crate::catalog::system::SessionEntry;
 use super::cell::*;
 use super::{CatalogSource, Row};
 
@@ -15,7 +16,7 @@ fn bits(cipher: &str) -> i32 {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let sessions = source.sessions();
     let seen = sessions.iter().filter(|session| !session.is_hidden);
-    let row = |session: &super::SessionEntry| {
+    let row = |session: &SessionEntry| {
         let connection = session.connection.as_ref();
         let Some(encryption) = connection.and_then(|connection| connection.encryption.as_ref()) else {
             return VIEW.row(&[("pid", int4(session.pid)), ("ssl", flag(false))]);

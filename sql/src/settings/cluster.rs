@@ -6,12 +6,11 @@ use cairn_kv::seam::BoxFuture;
 use cairn_txn::{Db, Txn, TxnOptions};
 
 use super::definition::DEFINITIONS;
-use super::{Context, Settings, cannot_change, find, unknown};
+use super::{Context, Settings, cannot_change, find, is_identity, unknown};
 use crate::Result;
+use crate::catalog::counter::format_key;
 use crate::catalog::store::{system_key, write_role};
 use crate::role::{CLUSTER_SETTINGS_ROW, Role, Roles};
-use crate::session::SqlNode;
-use crate::session::role::is_identity;
 use crate::storage::ids;
 
 impl Settings {
@@ -63,7 +62,7 @@ async fn store_if_absent(txn: &mut Txn, initial: &[(String, String)]) -> Result<
         return Ok(());
     }
     let mut row = Role::new(CLUSTER_SETTINGS_ROW, "");
-    if txn.get(&SqlNode::format_key()).await?.is_some() {
+    if txn.get(&format_key()).await?.is_some() {
         row.settings.push((0, "default_transaction_isolation".into(), "serializable".into()));
     } else {
         for (name, value) in initial {

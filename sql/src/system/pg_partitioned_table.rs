@@ -1,7 +1,8 @@
 //! `pg_partitioned_table`: how the rows of partitioned tables are told apart.
 
+use crate::catalog::operator_class;
 use super::cell::*;
-use super::{CatalogSource, Row, pg_opclass};
+use super::{CatalogSource, Row};
 use crate::catalog::{PartitionBound, Strategy};
 
 view! {
@@ -22,7 +23,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             |part: &IndexColumn| part.column().map_or(0, |at| table.client_attnum(table.columns[at].attnum));
         let is_hash = key.strategy == Strategy::Hash;
         let method = if is_hash { IndexMethod::Hash } else { IndexMethod::BTree };
-        let class = |part: &IndexColumn| pg_opclass::of_part(method, part, table);
+        let class = |part: &IndexColumn| operator_class::of_part(method, part, table);
         let shown = |part: &IndexColumn| Some(part.expression()?.text.clone());
         let expressions: Vec<String> = key.columns.iter().filter_map(shown).collect();
         let collations = key.columns.iter().map(|part| oid(collation(part.ty(table).kind)));

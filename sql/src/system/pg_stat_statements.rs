@@ -1,5 +1,6 @@
 //! What statements have taken on this node, as the extension of this name shows it.
 
+use crate::catalog::system::StatementEntry;
 use super::cell::*;
 use super::{CatalogSource, Row};
 
@@ -9,7 +10,7 @@ views! { PG_CATALOG {
 } }
 
 fn statements(source: &dyn CatalogSource) -> Vec<Row> {
-    let row = |statement: super::StatementEntry| {
+    let row = |statement: StatementEntry| {
         let taken = statement.taken;
         // Whose they are is told to everybody, what they are is not.
         let (id, query) = match statement.text {

@@ -1,7 +1,8 @@
 //! `pg_range`: what ranges consist of.
 
+use crate::catalog::operator_class;
 use super::cell::*;
-use super::{CatalogSource, Row, pg_opclass};
+use super::{CatalogSource, Row};
 use crate::types::builtin::TYPES;
 use crate::types::{Repr, TypeKind, range};
 
@@ -19,7 +20,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("rngsubtype", oid(of.oid())),
             ("rngmultitypid", oid(many.oid())),
             ("rngcollation", oid(collation(of))),
-            ("rngsubopc", oid(pg_opclass::of_type(IndexMethod::BTree, of.into()))),
+            ("rngsubopc", oid(operator_class::of_type(IndexMethod::BTree, of.into()))),
             ("rngcanonical", oid(0)),
             ("rngsubdiff", oid(0)),
         ])

@@ -1,25 +1,11 @@
-//! `pg_opclass` and `pg_opfamily`: which operators an index over a type has. All are PostgreSQL's, with its OIDs where it has
-//! fixed ones.
+//! The built-in operator classes, with PostgreSQL's names and OIDs.
 
-use super::cell::*;
-use super::{CatalogSource, Row};
-use crate::types::Type;
-
-view! {
-    PG_CATALOG "pg_opclass" 2616 { "oid" Oid, "opcmethod" Oid, "opcname" Name, "opcnamespace" Oid, "opcowner" Oid, "opcfamily" Oid, "opcintype" Oid, "opcdefault" Bool, "opckeytype" Oid }
-}
-
-pub(super) static FAMILIES: SystemView = SystemView {
-    schema: PG_CATALOG,
-    name: "pg_opfamily",
-    oid: 2753,
-    columns: &[("oid", Oid), ("opfmethod", Oid), ("opfname", Name), ("opfnamespace", Oid), ("opfowner", Oid)],
-    rows: super::Rows::Catalog(families),
-};
+use super::{IndexColumn, IndexMethod, TableDesc};
+use crate::types::{Repr, Type, TypeKind};
 
 /// An operator class: its OID and name, those of its family, the type that it is for, whether it is that type's default, and
 /// what type the keys have, if another one.
-struct Class(u32, &'static str, u32, &'static str, u32, bool, u32);
+pub struct Class(pub u32, pub &'static str, pub u32, pub &'static str, pub u32, pub bool, pub u32);
 
 static ORDERED: &[Class] = &[
     Class(1978, "int4_ops", 1976, "integer_ops", 23, true, 0),
@@ -170,7 +156,8 @@ static RANGES: &[Class] = &[
     Class(10160, "pg_lsn_minmax_ops", 4082, "pg_lsn_minmax_ops", 3220, true, 3220),
 ];
 
-fn classes(method: IndexMethod) -> &'static [Class] {
+/// Returns the operator classes of an access method.
+pub fn classes(method: IndexMethod) -> &'static [Class] {
     match method {
         IndexMethod::BTree => ORDERED,
         IndexMethod::Hash => HASHED,
@@ -205,7 +192,7 @@ pub fn operator_class(method: IndexMethod, name: &str, ty: Type) -> Option<(bool
 }
 
 /// OID of the operator class of a part of a key.
-pub(super) fn of_part(method: IndexMethod, part: &IndexColumn, table: &TableDesc) -> u32 {
+pub fn of_part(method: IndexMethod, part: &IndexColumn, table: &TableDesc) -> u32 {
     if let Some(name) = &part.class
         && let Some(class) = classes(method).iter().find(|class| class.1 == name)
     {
@@ -215,48 +202,7 @@ pub(super) fn of_part(method: IndexMethod, part: &IndexColumn, table: &TableDesc
 }
 
 /// OID of the operator class that is meant for a type where none is named; 0: there is none.
-pub(super) fn of_type(method: IndexMethod, ty: Type) -> u32 {
+pub fn of_type(method: IndexMethod, ty: Type) -> u32 {
     let default = |ty: &u32| classes(method).iter().find(|class| class.5 && class.4 == *ty && *ty != 0);
     served(ty).iter().find_map(default).map_or(0, |class| class.0)
-}
-
-fn rows(_: &dyn CatalogSource) -> Vec<Row> {
-    let row = |method: IndexMethod, class: &Class| {
-        VIEW.row(&[
-            ("oid", oid(class.0)),
-            ("opcmethod", oid(access_method(method))),
-            ("opcname", name(class.1)),
-            ("opcnamespace", oid(PG_CATALOG_OID)),
-            ("opcowner", oid(OWNER)),
-            ("opcfamily", oid(class.2)),
-            ("opcintype", oid(class.4)),
-            ("opcdefault", flag(class.5)),
-            ("opckeytype", oid(class.6)),
-        ])
-    };
-    IndexMethod::ALL
-        .iter()
-        .flat_map(|method| classes(*method).iter().map(|class| row(*method, class)))
-        .collect()
-}
-
-fn families(_: &dyn CatalogSource) -> Vec<Row> {
-    let mut rows: Vec<Row> = Vec::new();
-    for method in IndexMethod::ALL {
-        let mut known = Vec::new();
-        for class in classes(method) {
-            if known.contains(&class.2) {
-                continue;
-            }
-            known.push(class.2);
-            rows.push(FAMILIES.row(&[
-                ("oid", oid(class.2)),
-                ("opfmethod", oid(access_method(method))),
-                ("opfname", name(class.3)),
-                ("opfnamespace", oid(PG_CATALOG_OID)),
-                ("opfowner", oid(OWNER)),
-            ]));
-        }
-    }
-    rows
 }

@@ -1,6 +1,7 @@
 //! Cells of system views and the constants they hold.
 
 pub(super) use super::SystemView;
+pub use crate::catalog::system::{INFORMATION_SCHEMA, PG_CATALOG};
 pub use crate::catalog::{IndexColumn, IndexDesc, IndexMethod, TableDesc};
 pub use crate::types::Datum;
 pub use crate::types::builtin::*;
@@ -9,10 +10,6 @@ pub use crate::types::{Repr, TypeKind};
 use crate::catalog::facts::Fact;
 use crate::types::{TextContext, Type, collation, parse_text};
 
-/// Schema of the catalog's views.
-pub const PG_CATALOG: &str = "pg_catalog";
-/// Schema of the standard's views.
-pub const INFORMATION_SCHEMA: &str = "information_schema";
 /// OID of `pg_catalog`.
 pub const PG_CATALOG_OID: u32 = crate::catalog::oids::PG_CATALOG;
 /// Owner of everything.

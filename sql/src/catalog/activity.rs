@@ -130,7 +130,7 @@ impl Activity {
     }
 
     /// Resets the row count if it belongs to other storage.
-    pub(super) fn for_storage(self, storage: Oid) -> Activity {
+    pub fn for_storage(self, storage: Oid) -> Activity {
         if self.storage == storage { self } else { Activity { storage, live: 0, counted_at: 0, ..self } }
     }
 
@@ -182,7 +182,7 @@ impl ActivityDeltas {
     }
 
     /// Returns the OIDs of the tables that have deltas, in ascending order.
-    pub(super) fn tables(&self) -> Vec<Oid> {
+    pub fn tables(&self) -> Vec<Oid> {
         let mut tables: Vec<Oid> = self.0.keys().map(|key| key.table).collect();
         tables.dedup();
         tables

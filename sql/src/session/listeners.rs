@@ -10,10 +10,10 @@ use cairn_txn::Watch;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Message;
-use super::queue::{self, KEPT_MICROS, Sender};
 use crate::Result;
 use crate::catalog::Oid;
+use crate::notify::Message;
+use crate::notify::queue::{self, KEPT_MICROS, Sender};
 use crate::session::SqlNode;
 
 /// Bytes of notifications that may wait for the sessions of a node. The one for which most wait is ended then: it is in a

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::catalog::system::lookup;
 use super::cell::*;
 use super::pg_extension::PLPGSQL;
 use super::{CatalogSource, Row, SystemView};
@@ -103,7 +104,7 @@ fn shared(source: &dyn CatalogSource) -> Vec<Described> {
 
 /// What was said of an object, of a class where one is given.
 pub fn comment(source: &dyn CatalogSource, object: u32, class: Option<&str>, column: i32) -> Option<String> {
-    let class = class.map(|name| super::lookup(None, name).map_or(0, |view| view.oid));
+    let class = class.map(|name| lookup(None, name).map_or(0, |view| view.oid));
     let mut all = described(source).into_iter().chain(shared(source));
     let is_meant = |found: &Described| {
         (found.0, found.2) == (object, column) && class.is_none_or(|class| class == found.1)

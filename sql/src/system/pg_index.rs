@@ -1,7 +1,8 @@
 //! `pg_index`: indexes.
 
+use crate::catalog::operator_class;
 use super::cell::*;
-use super::{CatalogSource, Row, pg_opclass};
+use super::{CatalogSource, Row};
 use crate::catalog::ReplicaIdentity;
 
 view! {
@@ -19,7 +20,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let parts = index.columns.iter().map(|part| part.column().map_or(Datum::Int2(0), number));
             let parts = parts.chain(index.included.iter().map(|at| number(*at)));
             let order = |part: &IndexColumn| collation_of(part.collation.as_deref(), part.ty(&table).kind);
-            let class = |part: &IndexColumn| pg_opclass::of_part(index.method, part, &table);
+            let class = |part: &IndexColumn| operator_class::of_part(index.method, part, &table);
             let expressions: Vec<String> =
                 index.columns.iter().filter_map(|part| Some(part.expression()?.text.clone())).collect();
             let expressions =

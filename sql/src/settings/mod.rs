@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
-use super::role::is_identity;
 use crate::ast::{Isolation, TransactionModes};
 use crate::catalog::absent;
 use crate::parse::quote_identifier;
@@ -593,4 +592,9 @@ pub fn unknown(name: &str) -> SqlError {
         return SqlError::unsupported(format!("configuration parameter \"{name}\""));
     }
     SqlError::new(SqlState::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
+}
+
+/// Whether a setting says who the session is.
+pub fn is_identity(name: &str) -> bool {
+    matches!(Settings::canonical_name(name), "role" | "session_authorization")
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use crate::catalog::system::DESCRIBED;
 use super::cell::*;
 use super::definition::expression;
 use super::{CatalogSource, Row};
@@ -108,7 +109,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         }
     }
     let relations = source.relations();
-    let relations = relations.iter().map(|table| &**table).chain(super::DESCRIBED.values());
+    let relations = relations.iter().map(|table| &**table).chain(DESCRIBED.values());
     for table in relations.filter(|table| table.kind != RelationKind::Sequence) {
         let entry = Entry {
             kind: table.row_type(),

@@ -1,0 +1,63 @@
+//! The session as the executor and schema changes see it when they call user-defined routines.
+
+use std::sync::Arc;
+
+use cairn_kv::seam::BoxFuture;
+use cairn_txn::Txn;
+
+use super::Session;
+use crate::Result;
+use crate::catalog::Oid;
+use crate::ddl::{DdlRoutineInvoker, SchemaChanges};
+use crate::exec::RoutineInvoker;
+use crate::exec::context::RoleMark;
+use crate::exec::spill::Buffer;
+use crate::exec::triggers::Firing;
+use crate::expr::Called;
+use crate::types::Datum;
+
+impl RoutineInvoker for Session {
+    fn exchange(&mut self, txn: &mut Txn) {
+        Session::exchange(self, txn);
+    }
+
+    fn current_role(&mut self) -> Oid {
+        Session::current_role(self)
+    }
+
+    fn push_role(&mut self, role: Oid) -> RoleMark {
+        let caller = self.act_as(role);
+        self.saved_roles.push(caller);
+        RoleMark(self.saved_roles.len() - 1)
+    }
+
+    fn pop_role(&mut self, RoleMark(position): RoleMark) {
+        // Later entries remain only if a future was dropped before it restored its role.
+        self.saved_roles.truncate(position + 1);
+        let caller = self.saved_roles.pop().expect("push_role saved it");
+        self.act_again(caller);
+    }
+
+    fn call_function(&mut self, called: Arc<Called>, args: Vec<Datum>) -> BoxFuture<'_, Result<Datum>> {
+        Session::call_function(self, called, args)
+    }
+
+    fn call_for_rows(
+        &mut self,
+        called: Arc<Called>,
+        args: Vec<Datum>,
+        expands: bool,
+    ) -> BoxFuture<'_, Result<Buffer>> {
+        Session::call_for_rows(self, called, args, expands)
+    }
+
+    fn fire<'a>(&'a mut self, firing: Firing<'a>) -> BoxFuture<'a, Result<Datum>> {
+        Session::fire(self, firing)
+    }
+}
+
+impl DdlRoutineInvoker for Session {
+    fn exchange_with(&mut self, txn: &mut Txn, changes: &mut SchemaChanges) {
+        Session::exchange_with(self, txn, changes);
+    }
+}
