@@ -18,6 +18,7 @@ pub mod plan;
 mod plpgsql;
 pub mod role;
 pub mod session;
+pub mod settings;
 pub mod statistics;
 pub mod storage;
 pub mod system;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use cairn_kv::encoding::prefix_end;
 
-use crate::catalog::system::definition::part_of_key;
+use crate::catalog::key_text::part_of_key;
 use crate::catalog::{BoundValue, Edge, IndexColumn, IndexDesc, Oid, PartitionBound, Strategy, TableDesc};
 use crate::expr::readable::readable;
 use crate::expr::{EvalContext, Program, Scalar};

@@ -5,13 +5,16 @@
 //! context, so that a plan can be cached and shared under the key (text or fingerprint, parameter
 //! types, search path, settings that the planner reads, [`CatalogReader::version`]).
 
+pub mod access;
 pub mod aggregate;
+pub mod choice;
 pub mod logical;
 pub mod needs;
 pub mod physical;
 pub mod plain;
 pub mod print;
 mod rules;
+pub mod spans;
 mod utility;
 pub mod variables;
 

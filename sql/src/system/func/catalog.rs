@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use crate::catalog::session::CatalogSession;
-use crate::catalog::system::{
-    self, CatalogSource, Relation, definition, find_relation, is_visible, partition, pg_rules, routine,
-};
+use crate::catalog::system::CatalogSource;
 use crate::catalog::{Strategy, TableDesc, oids};
 use crate::expr::EvalContext;
 use crate::expr::readable::readable;
@@ -13,6 +11,7 @@ use crate::func::args::*;
 use crate::func::{Body, Builtin, TableFunction, all_functions};
 use crate::parse::quote_identifier;
 use crate::plan::print::Layout;
+use crate::system::{self, Relation, definition, find_relation, is_visible, partition, pg_rules, routine};
 use crate::types::builtin::{Bool, Int2, Int4, Int8, Name, PgNodeTree, Regclass, Text};
 use crate::types::encoding::Encoding;
 use crate::types::partition_hash::partition_hash;

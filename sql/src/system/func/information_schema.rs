@@ -4,10 +4,11 @@
 use super::catalog::source;
 use crate::Result;
 use crate::catalog::IndexKey;
-use crate::catalog::system::{Relation, described, find_relation, type_property};
+use crate::catalog::system::described;
 use crate::expr::EvalContext;
 use crate::func::args::{int2, int4, oid};
 use crate::func::{Body, Builtin};
+use crate::system::{Relation, find_relation, type_property};
 use crate::types::builtin::{Int2, Int4, Oid, Text};
 use crate::types::{Datum, Type, TypeKind};
 

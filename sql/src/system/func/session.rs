@@ -4,7 +4,7 @@ use crate::catalog::session::CatalogSession;
 use crate::expr::{ConnectionInfo, EvalContext};
 use crate::func::args::*;
 use crate::func::{Body, Builtin};
-use crate::session::settings;
+use crate::settings;
 use crate::types::TypeKind;
 use crate::types::builtin::{
     Bool, Float8, Inet, Int4, Int8, Name, NameArray, PgLsn, Text, TimestampTz, Void, Xid8,

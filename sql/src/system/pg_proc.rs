@@ -5,13 +5,14 @@ use std::sync::OnceLock;
 use super::cell::*;
 use super::{CatalogSource, Row};
 use crate::ast::ArgMode;
+use crate::catalog::RoutineDesc;
 use crate::catalog::dependency::Part;
-use crate::catalog::listed::is_own;
-use crate::catalog::{RoutineDesc, listed};
 use crate::func::aggregate::all_aggregates;
 use crate::func::table::all_table_functions;
 use crate::func::window::all_window_functions;
 use crate::func::{Volatility, all_functions, own_oid, support_functions};
+use crate::system::listed;
+use crate::system::listed::is_own;
 
 view! {
     PG_CATALOG "pg_proc" 1255 { "oid" Oid, "proname" Name, "pronamespace" Oid, "proowner" Oid, "prolang" Oid, "procost" Float4, "prorows" Float4, "provariadic" Oid, "prosupport" Regproc, "prokind" InternalChar, "prosecdef" Bool, "proleakproof" Bool, "proisstrict" Bool, "proretset" Bool, "provolatile" InternalChar, "proparallel" InternalChar, "pronargs" Int2, "pronargdefaults" Int2, "prorettype" Oid, "proargtypes" OidVector, "proallargtypes" OidArray, "proargmodes" CharArray, "proargnames" TextArray, "proargdefaults" PgNodeTree, "protrftypes" OidArray, "prosrc" Text, "probin" Text, "prosqlbody" PgNodeTree, "proconfig" TextArray, "proacl" AclitemArray }

@@ -2,6 +2,7 @@
 
 use super::cell::*;
 use super::{CatalogSource, Row};
+use crate::catalog::system::SessionEntry;
 
 view! {
     PG_CATALOG "pg_stat_ssl" 12249 { "pid" Int4, "ssl" Bool, "version" Text, "cipher" Text, "bits" Int4, "client_dn" Text, "client_serial" Numeric, "issuer_dn" Text }
@@ -15,7 +16,7 @@ fn bits(cipher: &str) -> i32 {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let sessions = source.sessions();
     let seen = sessions.iter().filter(|session| !session.is_hidden);
-    let row = |session: &super::SessionEntry| {
+    let row = |session: &SessionEntry| {
         let connection = session.connection.as_ref();
         let Some(encryption) = connection.and_then(|connection| connection.encryption.as_ref()) else {
             return VIEW.row(&[("pid", int4(session.pid)), ("ssl", flag(false))]);

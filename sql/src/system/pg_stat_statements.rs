@@ -2,6 +2,7 @@
 
 use super::cell::*;
 use super::{CatalogSource, Row};
+use crate::catalog::system::StatementEntry;
 
 views! { PG_CATALOG {
     STATEMENTS "pg_stat_statements" 12400 statements { "userid" Oid, "dbid" Oid, "toplevel" Bool, "queryid" Int8, "query" Text, "plans" Int8, "total_plan_time" Float8, "min_plan_time" Float8, "max_plan_time" Float8, "mean_plan_time" Float8, "stddev_plan_time" Float8, "calls" Int8, "total_exec_time" Float8, "min_exec_time" Float8, "max_exec_time" Float8, "mean_exec_time" Float8, "stddev_exec_time" Float8, "rows" Int8, "shared_blks_hit" Int8, "shared_blks_read" Int8, "shared_blks_dirtied" Int8, "shared_blks_written" Int8, "local_blks_hit" Int8, "local_blks_read" Int8, "local_blks_dirtied" Int8, "local_blks_written" Int8, "temp_blks_read" Int8, "temp_blks_written" Int8, "blk_read_time" Float8, "blk_write_time" Float8, "temp_blk_read_time" Float8, "temp_blk_write_time" Float8, "wal_records" Int8, "wal_fpi" Int8, "wal_bytes" Numeric, "jit_functions" Int8, "jit_generation_time" Float8, "jit_inlining_count" Int8, "jit_inlining_time" Float8, "jit_optimization_count" Int8, "jit_optimization_time" Float8, "jit_emission_count" Int8, "jit_emission_time" Float8 }
@@ -9,7 +10,7 @@ views! { PG_CATALOG {
 } }
 
 fn statements(source: &dyn CatalogSource) -> Vec<Row> {
-    let row = |statement: super::StatementEntry| {
+    let row = |statement: StatementEntry| {
         let taken = statement.taken;
         // Whose they are is told to everybody, what they are is not.
         let (id, query) = match statement.text {

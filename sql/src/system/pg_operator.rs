@@ -4,9 +4,9 @@ use std::sync::OnceLock;
 
 use super::cell::*;
 use super::{CatalogSource, Row};
-use crate::catalog::listed;
 use crate::catalog::operator::{Relationship, partner};
 use crate::func::{Builtin, Comparison, operator_oid, own_operators, proc_oid};
+use crate::system::listed;
 
 view! {
     PG_CATALOG "pg_operator" 2617 { "oid" Oid, "oprname" Name, "oprnamespace" Oid, "oprowner" Oid, "oprkind" InternalChar, "oprcanmerge" Bool, "oprcanhash" Bool, "oprleft" Oid, "oprright" Oid, "oprresult" Oid, "oprcom" Oid, "oprnegate" Oid, "oprcode" Regproc, "oprrest" Regproc, "oprjoin" Regproc }

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use super::cell::*;
 use super::definition::expression;
 use super::{CatalogSource, Row};
+use crate::catalog::system::DESCRIBED;
 use crate::catalog::{RelationKind, TypeForm};
 use crate::func::proc_oid;
 use crate::func::support::{CONVERSIONS, STEMS};
@@ -108,7 +109,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         }
     }
     let relations = source.relations();
-    let relations = relations.iter().map(|table| &**table).chain(super::DESCRIBED.values());
+    let relations = relations.iter().map(|table| &**table).chain(DESCRIBED.values());
     for table in relations.filter(|table| table.kind != RelationKind::Sequence) {
         let entry = Entry {
             kind: table.row_type(),

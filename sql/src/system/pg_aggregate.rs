@@ -3,9 +3,10 @@
 use super::cell::*;
 use super::{CatalogSource, Row};
 use crate::catalog::aggregate::Transition;
-use crate::catalog::{AggregateDesc, FunctionRef, listed};
+use crate::catalog::{AggregateDesc, FunctionRef};
 use crate::func::aggregate::all_aggregates;
 use crate::func::operator_oid;
+use crate::system::listed;
 
 view! {
     PG_CATALOG "pg_aggregate" 2600 { "aggfnoid" Regproc, "aggkind" InternalChar, "aggnumdirectargs" Int2, "aggtransfn" Regproc, "aggfinalfn" Regproc, "aggcombinefn" Regproc, "aggserialfn" Regproc, "aggdeserialfn" Regproc, "aggmtransfn" Regproc, "aggminvtransfn" Regproc, "aggmfinalfn" Regproc, "aggfinalextra" Bool, "aggmfinalextra" Bool, "aggfinalmodify" InternalChar, "aggmfinalmodify" InternalChar, "aggsortop" Oid, "aggtranstype" Oid, "aggtransspace" Int4, "aggmtranstype" Oid, "aggmtransspace" Int4, "agginitval" Text, "aggminitval" Text }
