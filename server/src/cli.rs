@@ -317,6 +317,7 @@ enum DebugCommand {
 
 /// Runs the program.
 pub fn main() -> ExitCode {
+    cairn_sql::system::install();
     let result = match Cli::parse().command {
         Command::Start(args) => start(*args),
         Command::Init { host, certs_dir } => {

@@ -6,7 +6,33 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// From the top down. A crate may use those after it.
-const LAYERS: [&str; 6] = ["jepsen", "server", "sql", "txn", "raft", "kv"];
+const LAYERS: [&str; 15] = [
+    "jepsen",
+    "server",
+    "sql",
+    "sql/ddl",
+    "sql/exec",
+    "sql/system",
+    "sql/planner",
+    "sql/catalog",
+    "sql/expr",
+    "sql/parser",
+    "sql/types",
+    "txn",
+    "txn/types",
+    "raft",
+    "kv",
+];
+
+/// Returns the name of the package in a directory, without the `cairn-` prefix.
+fn package_name(directory: &str) -> String {
+    directory.replace('/', "-")
+}
+
+/// Returns the directories of all crates except `excluded`.
+fn crates_except(excluded: [&str; 2]) -> impl Iterator<Item = &'static str> {
+    LAYERS.into_iter().filter(move |name| !excluded.contains(name))
+}
 
 /// As seen from where tests run, their package. A path known at compile time would be another
 /// checkout's where two share a target directory.
@@ -20,11 +46,12 @@ fn dependencies_point_down() {
     for (layer, name) in LAYERS.iter().enumerate() {
         let text = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
-        assert_eq!(manifest["package"]["name"].as_str(), Some(&*format!("cairn-{name}")));
+        assert_eq!(manifest["package"]["name"].as_str(), Some(&*format!("cairn-{}", package_name(name))));
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(dependencies) = manifest.get(section).and_then(toml::Value::as_table) else { continue };
             for dependency in dependencies.keys().filter_map(|key| key.strip_prefix("cairn-")) {
-                let below = LAYERS.iter().position(|other| *other == dependency).expect("a known crate");
+                let below =
+                    LAYERS.iter().position(|other| package_name(other) == dependency).expect("a known crate");
                 if below <= layer {
                     wrong.push(format!("{name} depends on {dependency} ({section})"));
                 }
@@ -42,10 +69,21 @@ fn dependencies_point_down() {
     assert_eq!(members, layers, "every crate has its place in the order");
 }
 
+#[test]
+fn the_lower_sql_crates_do_not_depend_on_transactions_or_raft() {
+    for name in ["txn/types", "sql/types", "sql/parser", "sql/expr"] {
+        let text = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
+        let manifest: toml::Table = toml::from_str(&text).unwrap();
+        for forbidden in ["cairn-txn", "cairn-raft"] {
+            assert!(manifest["dependencies"].get(forbidden).is_none(), "{name} depends on {forbidden}");
+        }
+    }
+}
+
 /// Tests always build with the `injected-bugs` feature, so the compiler does not check this.
 #[test]
 fn the_server_builds_without_injected_bugs() {
-    for name in ["raft", "txn", "sql", "server"] {
+    for name in crates_except(["jepsen", "kv"]) {
         let text = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
         assert!(!manifest["dependencies"].to_string().contains("injected-bugs"), "{name}");
@@ -98,7 +136,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
 #[test]
 fn time_chance_threads_and_files_enter_through_the_seams() {
     let mut wrong = Vec::new();
-    for name in ["kv", "raft", "txn", "sql"] {
+    for name in crates_except(["jepsen", "server"]) {
         for (path, text) in sources(&root().join(name).join("src")) {
             let relative = path.strip_prefix(root()).unwrap().to_str().unwrap().to_owned();
             let allowed =
@@ -128,7 +166,7 @@ fn time_chance_threads_and_files_enter_through_the_seams() {
 #[test]
 fn hash_maps_are_not_iterated() {
     let mut wrong = Vec::new();
-    for name in ["kv", "raft", "txn", "sql"] {
+    for name in crates_except(["jepsen", "server"]) {
         for (path, text) in sources(&root().join(name).join("src")) {
             let relative = path.strip_prefix(root()).unwrap().to_str().unwrap().to_owned();
             let lines: Vec<(usize, &str)> = production_lines(&text).collect();

@@ -5,25 +5,17 @@
 //! runs it over `cairn-txn`. [`session`] is what a connection holds; it knows nothing of sockets. [`inspect`]
 //! shows what lies in a store.
 
-pub mod bind;
-pub mod catalog;
-pub mod check;
-pub mod copy;
-pub mod ddl;
-pub mod exec;
-pub mod inspect;
-pub mod notify;
-pub mod optimize;
-pub mod plan;
-mod plpgsql;
-pub mod role;
 pub mod session;
-pub mod settings;
-pub mod statistics;
-pub mod storage;
-pub mod system;
 
+use cairn_sql_catalog::notify;
+pub use cairn_sql_catalog::{catalog, role, settings, storage};
+pub use cairn_sql_ddl::ddl;
+pub use cairn_sql_exec::{copy, exec, statistics};
 pub use cairn_sql_expr::{expr, func};
 pub use cairn_sql_parser::{ast, parse};
-pub use cairn_sql_types::{batch, error, interrupt, memory, types};
+use cairn_sql_planner::plpgsql;
+pub use cairn_sql_planner::{bind, check, optimize, plan};
+pub use cairn_sql_system::{inspect, system};
+use cairn_sql_types::error;
+pub use cairn_sql_types::{batch, interrupt, memory, types};
 pub use error::{Result, SqlError, SqlState};

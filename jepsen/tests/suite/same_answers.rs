@@ -213,8 +213,13 @@ fn cairn() -> PathBuf {
     let built = path.metadata().and_then(|found| found.modified());
     let built = built.unwrap_or_else(|_| panic!("{} is missing: build the workspace", path.display()));
     let root = Path::new("..");
-    let mut directories: Vec<PathBuf> =
-        ["kv", "raft", "txn", "sql", "server"].map(|name| root.join(name).join("src")).into();
+    let mut directories = Vec::new();
+    for top in ["kv", "raft", "txn", "sql", "server"].map(|name| root.join(name)) {
+        // `txn` and `sql` contain further crates. The fuzz targets are not part of the binary.
+        let nested = fs::read_dir(&top).unwrap().map(|entry| entry.unwrap().path());
+        let crates = nested.filter(|path| path.join("Cargo.toml").exists() && !path.ends_with("fuzz"));
+        directories.extend(crates.chain([top]).map(|path| path.join("src")));
+    }
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(&directory).unwrap() {
             let entry = entry.unwrap();

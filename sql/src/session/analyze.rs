@@ -8,11 +8,12 @@ use cairn_txn::{Isolation, LockStrength, Scan, Txn, TxnOptions};
 use super::Session;
 use crate::ast::Ident;
 use crate::catalog::activity::{Activity, TableKey};
-use crate::catalog::{Oid, TableDesc, TableStats, store};
+use crate::catalog::{TableDesc, TableStats, store};
 use crate::ddl::column_position;
 use crate::statistics::sample::Sample;
 use crate::storage::key;
 use crate::storage::object_lock;
+use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 impl Session {

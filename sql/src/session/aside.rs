@@ -14,9 +14,10 @@ use cairn_txn::{LockStrength, TxnError, unless_canceled};
 use super::fill::QueryInputs;
 use super::{ResultSink, Session};
 use crate::ast::{AlterAction, AlterTable};
-use crate::catalog::{Catalog, Oid};
+use crate::catalog::Catalog;
 use crate::ddl::{Unfilled, online};
 use crate::plan::Utility;
+use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 /// How long others may have to wait behind it at first, once it stands in the queue.

@@ -7,8 +7,8 @@ use super::{ResultSink, Session};
 use crate::copy::Format;
 use crate::func::all_functions;
 use crate::interrupt;
-use crate::parse::quote_identifier;
 use crate::types::encoding::Way;
+use crate::types::keyword::quote_identifier;
 use crate::types::{write_binary, write_text};
 use crate::{Result, SqlError, SqlState};
 

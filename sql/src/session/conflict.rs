@@ -13,14 +13,14 @@ use crate::catalog::dependency::Part;
 use crate::catalog::key_text::part_of_key;
 use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
-use crate::catalog::{Catalog, IndexColumn, Oid, TableDesc};
+use crate::catalog::{Catalog, IndexColumn, TableDesc};
 use crate::error::Conflict;
 use crate::parse;
 use crate::role::Role;
 use crate::storage::entry::TableLayout;
 use crate::storage::key::{PREFIX_LEN, take_datum};
 use crate::storage::{ADVISORY_LOCK, DATA, EXISTENCE_LOCK, NAME_LOCK, NOTIFY_LOCK, OBJECT_LOCK, ids};
-use crate::types::{TextContext, text_for_message};
+use crate::types::{Oid, TextContext, text_for_message};
 use crate::{SqlError, SqlState};
 
 /// Statements that are remembered of a session.

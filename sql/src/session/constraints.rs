@@ -7,11 +7,12 @@ use super::Session;
 use crate::ast::SetConstraints;
 use crate::bind::{Binder, Changes};
 use crate::catalog::cache::CatalogView;
-use crate::catalog::{Catalog, Oid, TableDesc, TriggerDesc};
+use crate::catalog::{Catalog, TableDesc, TriggerDesc};
 use crate::exec::references::{Deferred, Events, Links};
 use crate::exec::triggers::Firing;
 use crate::exec::triggers::Waiting;
 use crate::plan::Rules;
+use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 /// When the DEFERRABLE constraints of a transaction are looked at.

@@ -3,7 +3,7 @@
 //! A statement that runs again with its transaction ([`super::replay`]) gets the same once more, so that it can answer as
 //! before. Values of sequences may be used again: the run that had them was rolled back, and nobody else ever gets them.
 
-use crate::catalog::Oid;
+use crate::types::Oid;
 
 /// Values that are remembered of a statement. Behind them it gets others when it runs again.
 const MOST: usize = 1_024;

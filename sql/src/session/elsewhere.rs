@@ -17,10 +17,10 @@ use prost::Message;
 use super::past::catalog_of_rights;
 use super::view::View;
 use super::{SessionEntry, SqlNode};
-use crate::catalog::Oid;
 use crate::ddl::SessionRegistry;
 use crate::expr::{ConnectionInfo, Encryption, SessionView};
 use crate::role::check_signal;
+use crate::types::Oid;
 use crate::types::network::Inet;
 use crate::{Result, SqlError, SqlState};
 

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 
 use super::Session;
 use super::plan_cache::Compiled;
-use crate::catalog::Oid;
 use crate::catalog::system::figures::{Key, Taken};
 use crate::parse::{without_constants, without_widths};
+use crate::types::Oid;
 use crate::types::order::StableHasher;
 
 /// Most statements that are kept: where there are more, those that ran seldom go.

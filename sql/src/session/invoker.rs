@@ -7,14 +7,13 @@ use cairn_txn::Txn;
 
 use super::Session;
 use crate::Result;
-use crate::catalog::Oid;
 use crate::ddl::{DdlRoutineInvoker, SchemaChanges};
 use crate::exec::RoutineInvoker;
 use crate::exec::context::RoleMark;
 use crate::exec::spill::Buffer;
 use crate::exec::triggers::Firing;
 use crate::expr::Called;
-use crate::types::Datum;
+use crate::types::{Datum, Oid};
 
 impl RoutineInvoker for Session {
     fn exchange(&mut self, txn: &mut Txn) {

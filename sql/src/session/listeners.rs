@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::Result;
-use crate::catalog::Oid;
 use crate::notify::Message;
 use crate::notify::queue::{self, KEPT_MICROS, Sender};
 use crate::session::SqlNode;
+use crate::types::Oid;
 
 /// Bytes of notifications that may wait for the sessions of a node. The one for which most wait is ended then: it is in a
 /// transaction, or its client does not read.

@@ -10,8 +10,9 @@ use crate::ast::LockTable;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
-use crate::catalog::{CatalogReader, Oid, RelationKind, TableDesc};
+use crate::catalog::{CatalogReader, RelationKind, TableDesc};
 use crate::plan::needs::no_right;
+use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 /// Rights of which one is enough to keep others from a table.

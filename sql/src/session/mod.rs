@@ -64,7 +64,7 @@ use cairn_txn::{CancelToken, Rest};
 use parking_lot::Mutex;
 
 use crate::ast::Statement;
-use crate::catalog::{Oid, TableDesc};
+use crate::catalog::TableDesc;
 use crate::copy::{CopyIn, Format};
 use crate::ddl::SchemaChanges;
 use crate::exec::direct::Scratch;
@@ -76,7 +76,7 @@ use crate::role::Role;
 use crate::session::listeners::Listener;
 use crate::settings::Settings;
 use crate::types::encoding::Encoding;
-use crate::types::{Datum, TextContext, Type};
+use crate::types::{Datum, Oid, TextContext, Type};
 use crate::{Result, SqlError, SqlState};
 
 use advisory::Advisory;

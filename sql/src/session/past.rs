@@ -17,14 +17,14 @@ use super::portal::Prepared;
 use super::role::acting;
 use super::{Session, SqlNode};
 use crate::ast::{CopySource, Expr, Statement};
-use crate::catalog::cache::CatalogView;
-use crate::catalog::{Catalog, Oid};
+use crate::catalog::Catalog;
+use crate::catalog::cache::{CatalogView, version_at};
 use crate::exec::snapshot::{snapshot_lock, snapshot_named};
 use crate::expr::program::evaluate_constant;
 use crate::plan;
 use crate::plan::needs::Needs;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
-use crate::types::{Datum, Type, TypeKind, parse_text};
+use crate::types::{Datum, Oid, Type, TypeKind, parse_text};
 use crate::{Result, SqlError, SqlState};
 
 /// How far another node's clock, by which a snapshot was drawn, may be ahead.
@@ -47,23 +47,10 @@ fn time_of(statement: &Statement) -> Option<&Expr> {
     }
 }
 
-/// A version for the catalog at `ts`, which neither a published catalog has nor that of a
-/// transaction that changes it.
-fn version_at(ts: Timestamp) -> u64 {
-    3 << 62 | ts.0 >> 12
-}
-
 /// The catalog that says who may do what, in a session that sees `catalog`: rights that were revoked do not come back
 /// with the past.
 pub(super) fn catalog_of_rights(node: &SqlNode, catalog: &Arc<Catalog>) -> Arc<Catalog> {
     if catalog.is_historical() { node.catalog_of(catalog.database) } else { Arc::clone(catalog) }
-}
-
-impl Catalog {
-    /// Returns whether this is the catalog of a historical read.
-    pub fn is_historical(&self) -> bool {
-        self.version >= version_at(Timestamp::ZERO)
-    }
 }
 
 /// The catalog of a database as it was at `ts`.

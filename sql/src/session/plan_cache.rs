@@ -11,14 +11,14 @@ use super::figures::Figure;
 use super::suited::{Sizes, Trials};
 use crate::Result;
 use crate::catalog::system::Rows;
-use crate::catalog::{Catalog, Oid, TableDesc};
+use crate::catalog::{Catalog, TableDesc};
 use crate::exec::direct::DirectPlan;
 use crate::exec::{PlanRef, compile};
 use crate::expr::Scalar;
 use crate::plan::physical::{Assignment, Node, Op, OverWindow, RowSource};
 use crate::plan::{Planned, QueryPlan, Utility};
 use crate::storage::key::index_prefix;
-use crate::types::Type;
+use crate::types::{Oid, Type};
 
 /// How many plans are kept; when there are more, all go (they are quickly made again), as they do when the catalog has changed.
 const CAPACITY: usize = 4096;

@@ -18,7 +18,7 @@ use crate::ast::{Execute, Ident, KeysOf, RelocateLease, SplitAt};
 use crate::catalog::dependency::Part;
 use crate::catalog::policy::Hold;
 use crate::catalog::privilege::Rights;
-use crate::catalog::{IndexColumn, Oid, TableDesc, oids};
+use crate::catalog::{IndexColumn, TableDesc, oids};
 use crate::copy::Format;
 use crate::inspect::objects::Objects;
 use crate::plan::OutputColumn;
@@ -27,7 +27,7 @@ use crate::role::denied;
 use crate::storage::entry::TableLayout;
 use crate::storage::object_lock;
 use crate::storage::{key, size};
-use crate::types::{Datum, Type, TypeKind};
+use crate::types::{Datum, Oid, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
 /// The columns of SHOW RANGES. A bound that lies outside of what was asked for is NULL.

@@ -17,8 +17,9 @@ use cairn_txn::{Isolation, TxnError};
 use super::Session;
 use super::plan_cache::Executable;
 use super::view::View;
-use crate::catalog::{Catalog, Oid, TableDesc, oids};
+use crate::catalog::{Catalog, TableDesc, oids};
 use crate::expr::SessionView;
+use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 impl Session {

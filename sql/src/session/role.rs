@@ -7,10 +7,11 @@ use cairn_txn::CancelToken;
 use super::{Derived, Session, SqlNode};
 use crate::catalog::dependency::Part;
 use crate::catalog::privilege::Rights;
-use crate::catalog::{Catalog, Oid, TableDesc};
+use crate::catalog::{Catalog, TableDesc};
 use crate::role::{Acting, Role, Roles, Verifier, denied};
 use crate::settings::Settings;
 use crate::settings::is_identity;
+use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 /// What somebody must know to log in as a role.

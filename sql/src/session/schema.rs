@@ -3,8 +3,8 @@
 use super::portal::utility_of;
 use super::{ResultSink, Session};
 use crate::ast::{CreateSchema, RoleName, Statement};
-use crate::parse::quote_identifier;
 use crate::plan::Utility;
+use crate::types::keyword::quote_identifier;
 use crate::{Result, SqlError, SqlState};
 
 impl Session {

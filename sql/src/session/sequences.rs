@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use super::Session;
 use super::view::{Effects, View};
 use crate::Result;
-use crate::catalog::{Oid, SequenceDesc};
+use crate::catalog::SequenceDesc;
+use crate::types::Oid;
 
 /// A session's view of sequences. All keys are [`SequenceDesc::state`].
 #[derive(Debug, Default)]

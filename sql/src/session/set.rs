@@ -7,21 +7,10 @@ use super::describe::text_column;
 use super::{ResultSink, Session, Severity};
 use crate::ast::TransactionModes;
 use crate::expr::SessionView;
+use crate::settings::Settings;
 use crate::settings::is_identity;
-use crate::settings::{Modes, Settings};
 use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
-
-impl From<Modes> for TransactionModes {
-    fn from(modes: Modes) -> TransactionModes {
-        TransactionModes {
-            isolation: Some(modes.isolation),
-            read_only: Some(modes.read_only),
-            deferrable: Some(modes.deferrable),
-            ..TransactionModes::default()
-        }
-    }
-}
 
 impl Session {
     /// Changes a setting; `None`: to its value at the session's start.

@@ -25,7 +25,7 @@ use crate::catalog::system::figures::Taken;
 use crate::catalog::system::{
     CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
 };
-use crate::catalog::{Catalog, CatalogReader, Oid, RelationKind, TableDesc, TableStats, oids};
+use crate::catalog::{Catalog, CatalogReader, RelationKind, TableDesc, TableStats, oids};
 use crate::expr::EvalContext;
 use crate::plan::needs::Needs;
 use crate::role::{Acting, Roles};
@@ -34,7 +34,7 @@ use crate::storage::size;
 use crate::system::STANDARD_DOMAINS;
 use crate::types::context::ObjectNames;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
-use crate::types::{Datum, Domain, Field, Labels, TextContext, TypeKind, domain};
+use crate::types::{Datum, Domain, Field, Labels, Oid, TextContext, TypeKind, domain};
 
 /// A [`View`] as a source for system views; apart because both traits have a `search_path`.
 pub struct Source(Arc<Inner>);

@@ -7,13 +7,13 @@ use cairn_txn::{LockStrength, Txn, TxnOptions};
 
 use super::plan_cache::Executable;
 use super::{Session, SqlNode};
-use crate::catalog::Oid;
 use crate::catalog::store::scan_all;
 use crate::ddl::garbage::{IN_USE, owner_of};
 use crate::ddl::{SchemaChanges, Temporary};
 use crate::exec::node::Building;
 use crate::storage::ids;
 use crate::storage::object_lock;
+use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 /// Holds the lock under which the rows of temporary relations are in use.

@@ -12,12 +12,13 @@ use super::{ResultSink, Session, Severity};
 use crate::ast::{Analyze, Ident, ObjectName, Reindex, ReindexTarget, TendedTable, Vacuum};
 use crate::catalog::activity::Activity;
 use crate::catalog::cache::CatalogView;
-use crate::catalog::{CatalogReader, IndexDesc, Oid, TableDesc};
+use crate::catalog::{CatalogReader, IndexDesc, TableDesc};
 use crate::ddl::garbage;
 use crate::plan::Utility;
 use crate::role::denied;
 use crate::storage::key;
 use crate::storage::object_lock;
+use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 /// How often VACUUM and ANALYZE begin anew: a few times will do for leases that move, and each may read whole tables.

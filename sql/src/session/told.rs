@@ -7,10 +7,10 @@ use super::utility::verb;
 use crate::Result;
 use crate::ast::CommandEvent;
 use crate::catalog::event_trigger::is_told;
-use crate::catalog::{Catalog, Oid, RelationKind, TableDesc, oids};
-use crate::parse::quote_identifier;
+use crate::catalog::{Catalog, RelationKind, TableDesc, oids};
 use crate::plan::Utility;
-use crate::types::{Datum, TypeKind, format_type};
+use crate::types::keyword::quote_identifier;
+use crate::types::{Datum, Oid, TypeKind, format_type};
 
 /// An object in the words of event triggers.
 struct Named {

@@ -13,12 +13,13 @@ use super::portal::PortalState;
 use super::view::View;
 use super::{ResultSink, Session, Severity, SqlNode};
 use crate::ast::{self, TransactionModes};
-use crate::catalog::{Catalog, Oid, TableDesc};
+use crate::catalog::{Catalog, TableDesc};
 use crate::ddl::SchemaChanges;
 use crate::exec::{Context, Memory};
 use crate::expr::EvalContext;
 use crate::settings::{Modes, Saved};
 use crate::storage::object_lock;
+use crate::types::Oid;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
 use crate::{Result, SqlError, SqlState};
 

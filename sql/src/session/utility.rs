@@ -23,7 +23,7 @@ use crate::ast::{
 };
 use crate::catalog::cache::CatalogView;
 use crate::catalog::privilege::Rights;
-use crate::catalog::{CatalogReader, Oid, RelationKind, TableDesc, TriggerDesc, oids};
+use crate::catalog::{CatalogReader, RelationKind, TableDesc, TriggerDesc, oids};
 use crate::copy::{self, Calling, CopyIn};
 use crate::ddl::builder::begin_filling;
 use crate::ddl::{Ddl, SchemaChanges};
@@ -38,7 +38,7 @@ use crate::role::denied;
 use crate::session::listeners::Change;
 use crate::settings::is_identity;
 use crate::settings::{Settings, flatten};
-use crate::types::Datum;
+use crate::types::{Datum, Oid};
 use crate::{Result, SqlError, SqlState};
 
 /// How often a schema change is bound again.

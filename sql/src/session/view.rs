@@ -27,7 +27,7 @@ use crate::catalog::privilege::Rights;
 use crate::catalog::sequence::{SequenceState, exhausted, read_positions};
 use crate::catalog::system::figures::Key;
 use crate::catalog::system::{CatalogSource, CursorEntry};
-use crate::catalog::{Catalog, Oid, SequenceDesc, TableDesc};
+use crate::catalog::{Catalog, SequenceDesc, TableDesc};
 use crate::exec::large_object::OpenObjects;
 use crate::expr::{ConnectionInfo, ServiceRequest, SessionView};
 use crate::func::{Told, Wait};
@@ -36,11 +36,11 @@ use crate::plan::needs::no_right;
 use crate::role::{Acting, Role, denied};
 use crate::session::listeners::Listener;
 use crate::settings::Settings;
-use crate::types::Datum;
 use crate::types::TypeKind;
 use crate::types::context::ObjectNames;
 use crate::types::datetime::EPOCH_UNIX_MICROS;
 use crate::types::interval::add_to_timestamp;
+use crate::types::{Datum, Oid};
 use crate::{Result, SqlError, SqlState};
 
 /// A session's state that functions change while a statement runs.

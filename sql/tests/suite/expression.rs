@@ -25,6 +25,7 @@ fn operator(symbol: &str, left: Scalar, right: Scalar) -> Scalar {
 }
 
 fn call(name: &str, args: Vec<Scalar>) -> Scalar {
+    cairn_sql::system::install();
     let kinds: Vec<TypeKind> = args.iter().map(|a| a.ty().kind).collect();
     let function = *func::lookup_function(name)
         .iter()

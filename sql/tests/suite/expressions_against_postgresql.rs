@@ -135,6 +135,7 @@ impl<'a> Parser<'a> {
         self.take("\"");
         let word = self.word(|c| c.is_alphanumeric() || c == '_');
         self.take("\"");
+        cairn_sql::system::install();
         let functions = func::lookup_function(word);
         let is_literal = {
             let after = self.rest();

@@ -139,6 +139,7 @@ fn call(function: &'static Builtin) -> Option<Scalar> {
 
 #[test]
 fn every_function_is_read_back() {
+    cairn_sql::system::install();
     let mut wrong = Vec::new();
     let mut count = 0;
     for function in func::all_functions().map(|(_, function)| function) {

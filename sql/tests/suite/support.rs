@@ -10,10 +10,16 @@ use cairn_sql::plan::{PlanSettings, Utility};
 use cairn_sql::types::TypeKind;
 
 /// Tables by name, all in `public`.
-#[derive(Default)]
 pub struct TestCatalog {
     tables: BTreeMap<String, Arc<TableDesc>>,
     next: u32,
+}
+
+impl Default for TestCatalog {
+    fn default() -> TestCatalog {
+        cairn_sql::system::install();
+        TestCatalog { tables: BTreeMap::new(), next: 0 }
+    }
 }
 
 impl TestCatalog {

@@ -7,7 +7,7 @@ use crate::func::{
     BELONGS, Builtin, CastMethod, FIELD, NAMED_ROW, PLACE, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, cast,
     length_coercion,
 };
-use crate::parse::quote_identifier;
+use crate::types::keyword::quote_identifier;
 use crate::types::name::{by_oid, routine_by_oid};
 use crate::types::{Category, Datum, TextContext, Type, TypeKind, text_of};
 

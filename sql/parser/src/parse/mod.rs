@@ -41,7 +41,6 @@ mod window;
 
 use std::ops::Range;
 
-pub use crate::types::keyword::quote_identifier;
 pub use fingerprint::{Fingerprint, fingerprint, without_widths};
 pub use generic::without_constants;
 use smallvec::SmallVec;

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use super::{Key, Routine};
 use crate::ast::CommandEvent;
-use crate::catalog::Oid;
 use crate::expr::Called;
 use crate::func::Told;
 use crate::plpgsql::event_variables;
 use crate::session::Session;
-use crate::types::{Datum, Type, TypeKind};
+use crate::types::{Datum, Oid, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
 impl Session {

@@ -273,10 +273,3 @@ impl Routine {
         self.result.kind.repr() == crate::types::Repr::Record
     }
 }
-
-impl Slot {
-    /// Whether it holds a row, or something whose type shows only when it is given.
-    pub fn is_row(&self) -> bool {
-        self.is_record || self.fields.is_some()
-    }
-}

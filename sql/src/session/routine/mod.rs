@@ -21,11 +21,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use cairn_txn::{Around, Savepoint};
 
 use crate::SqlState;
-use crate::catalog::{Oid, TableDesc};
+use crate::catalog::TableDesc;
 use crate::ddl::SchemaChanges;
 use crate::expr::Program;
 use crate::plpgsql::Code;
-use crate::types::{Field, Type, TypeKind};
+use crate::types::{Field, Oid, Type, TypeKind};
 
 use super::constraints::Timing;
 use super::notice_queue::NoticeQueue;

@@ -12,17 +12,17 @@ use crate::ast::{Distinct, Expr, Query, QueryBody, Select, SelectItem, Statement
 use crate::bind::Binder;
 use crate::catalog::cache::CatalogView;
 use crate::catalog::routine::{CalledRoutine, is_open};
-use crate::catalog::{Oid, TableDesc, TriggerDesc};
+use crate::catalog::{TableDesc, TriggerDesc};
 use crate::expr::{Called, Program, Scalar};
 use crate::func::Volatility;
 use crate::parse::{self, BodyExpression};
 use crate::plan::variables::{RowsTable, Variable, Variables};
 use crate::plan::{self, with_limits};
 use crate::plpgsql::sql::value_of;
-use crate::plpgsql::{Fragment, Slot, compile_called, compile_inline, trigger_variables};
+use crate::plpgsql::{Slot, compile_called, compile_inline, trigger_variables};
 use crate::session::Session;
 use crate::session::plan_cache::Compiled;
-use crate::types::{Type, TypeKind};
+use crate::types::{Oid, Type, TypeKind};
 use crate::{Result, SqlError};
 
 /// A fragment that can run.
@@ -339,23 +339,6 @@ impl Session {
         let program = Arc::new(Program::compile(&value)?);
         self.routines.casts.insert(key, program.clone());
         Ok(Some(program))
-    }
-}
-
-impl Fragment {
-    /// An error of preparing it, which points into it or else names it.
-    fn explain(&self, mut error: SqlError) -> SqlError {
-        let (whole, offset) = self.shown.as_ref().map_or((&self.text, 0), |(whole, offset)| (whole, *offset));
-        if let Some(position) = error.fields_mut().position.take() {
-            error.fields_mut().inner = Some((position + offset, whole.to_string()));
-            return error;
-        }
-        let what = match (self.is_statement, &self.shown) {
-            (true, _) => "SQL statement",
-            (_, Some(_)) => "PL/pgSQL assignment",
-            _ => "SQL expression",
-        };
-        error.context(format!("{what} \"{whole}\""))
     }
 }
 

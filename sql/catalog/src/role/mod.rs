@@ -1,0 +1,425 @@
+//! Roles: who may connect, and who may administer what.
+//!
+//! A role is a row of the catalog, beside the descriptors of relations and versioned like them. The role `postgres` is
+//! there without a row, until somebody changes it.
+
+mod verifier;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cairn_kv::Timestamp;
+use prost::Message;
+
+use crate::catalog::oids;
+use crate::types::Oid;
+use crate::types::datetime::EPOCH_UNIX_MICROS;
+use crate::{Result, SqlError, SqlState};
+
+pub use verifier::{NotAVerifier, SALT_BYTES, Verifier};
+
+/// Newest format of a stored role that this binary reads.
+const FORMAT: u32 = 1;
+
+/// Id of the row of the role table whose `settings` are the cluster settings (ALTER SYSTEM). It is
+/// not a role. Storing it there gives it the same versioning and propagation as role settings.
+pub const CLUSTER_SETTINGS_ROW: Oid = 0;
+
+/// A role at one version of the catalog.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Role {
+    /// OID.
+    pub id: Oid,
+    /// Name.
+    pub name: String,
+    /// May do everything.
+    pub is_superuser: bool,
+    /// Has the privileges of the roles that it is a member of, without SET ROLE.
+    pub inherits: bool,
+    /// May create and change other roles, unless they are superusers.
+    pub creates_roles: bool,
+    /// May create databases.
+    pub creates_databases: bool,
+    /// May connect.
+    pub can_login: bool,
+    /// May replicate.
+    pub replicates: bool,
+    /// Is not held by policies on rows.
+    pub bypasses_policies: bool,
+    /// Sessions that it may have on a node; negative: any number.
+    pub connection_limit: i32,
+    /// None: it has no password.
+    pub password: Option<Verifier>,
+    /// When the password ends: microseconds since 2000, as a timestamp.
+    pub valid_until: Option<i64>,
+    /// The roles that it is a member of, by OID.
+    pub member_of: BTreeMap<Oid, Membership>,
+    /// Settings with which its sessions begin, as [`crate::catalog::DatabaseDesc`] has them; the first part is 0.
+    pub settings: Vec<(Oid, String, String)>,
+    /// COMMENT.
+    pub comment: Option<String>,
+}
+
+/// How a role is a member of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Membership {
+    /// Who has made it one.
+    pub grantor: Oid,
+    /// It may make others members.
+    pub is_admin: bool,
+}
+
+impl Role {
+    /// A new role that may do nothing special.
+    pub fn new(id: Oid, name: &str) -> Role {
+        Role {
+            id,
+            name: name.to_owned(),
+            is_superuser: false,
+            inherits: true,
+            creates_roles: false,
+            creates_databases: false,
+            can_login: false,
+            replicates: false,
+            bypasses_policies: false,
+            connection_limit: -1,
+            password: None,
+            valid_until: None,
+            member_of: BTreeMap::new(),
+            settings: Vec::new(),
+            comment: None,
+        }
+    }
+
+    /// The role that every store has.
+    fn postgres() -> Role {
+        Role {
+            is_superuser: true,
+            creates_roles: true,
+            creates_databases: true,
+            can_login: true,
+            replicates: true,
+            bypasses_policies: true,
+            ..Role::new(oids::POSTGRES_ROLE, "postgres")
+        }
+    }
+
+    /// Whether its password has ended at that time, in microseconds since the Unix epoch.
+    pub fn has_expired(&self, unix_micros: u64) -> bool {
+        self.valid_until.is_some_and(|end| end < unix_micros as i64 - EPOCH_UNIX_MICROS)
+    }
+
+    /// As it is stored.
+    pub fn encode(&self) -> Vec<u8> {
+        let member_of = self.member_of.iter().map(|(role, membership)| StoredMembership {
+            role: *role,
+            grantor: membership.grantor,
+            is_admin: membership.is_admin,
+        });
+        let stored = StoredRole {
+            format: FORMAT,
+            id: self.id,
+            name: self.name.clone(),
+            is_superuser: self.is_superuser,
+            inherits: self.inherits,
+            creates_roles: self.creates_roles,
+            creates_databases: self.creates_databases,
+            can_login: self.can_login,
+            replicates: self.replicates,
+            bypasses_policies: self.bypasses_policies,
+            connection_limit: (self.connection_limit >= 0).then_some(self.connection_limit),
+            password: self.password.as_ref().map(Verifier::to_string),
+            valid_until: self.valid_until,
+            member_of: member_of.collect(),
+            settings: self
+                .settings
+                .iter()
+                .flat_map(|(_, name, value)| [name.clone(), value.clone()])
+                .collect(),
+            comment: self.comment.clone(),
+        };
+        stored.encode_to_vec()
+    }
+
+    /// What [`Role::encode`] has made.
+    pub fn decode(bytes: &[u8]) -> Result<Role> {
+        let corrupt =
+            |why: &str| SqlError::new(SqlState::DATA_CORRUPTED, format!("a stored role is malformed: {why}"));
+        let stored = StoredRole::decode(bytes).map_err(|error| corrupt(&error.to_string()))?;
+        if stored.format > FORMAT {
+            let message = format!(
+                "role format {} is newer than this binary's {FORMAT}: use a newer cairn",
+                stored.format
+            );
+            return Err(SqlError::new(SqlState::DATA_CORRUPTED, message));
+        }
+        let password = stored.password.map(|text| text.parse()).transpose();
+        let member_of = stored
+            .member_of
+            .into_iter()
+            .map(|stored| (stored.role, Membership { grantor: stored.grantor, is_admin: stored.is_admin }));
+        Ok(Role {
+            id: stored.id,
+            name: stored.name,
+            is_superuser: stored.is_superuser,
+            inherits: stored.inherits,
+            creates_roles: stored.creates_roles,
+            creates_databases: stored.creates_databases,
+            can_login: stored.can_login,
+            replicates: stored.replicates,
+            bypasses_policies: stored.bypasses_policies,
+            connection_limit: stored.connection_limit.unwrap_or(-1),
+            password: password.map_err(|NotAVerifier| corrupt("its password is no verifier"))?,
+            valid_until: stored.valid_until,
+            member_of: member_of.collect(),
+            settings: stored
+                .settings
+                .chunks_exact(2)
+                .map(|pair| (0, pair[0].clone(), pair[1].clone()))
+                .collect(),
+            comment: stored.comment,
+        })
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredRole {
+    #[prost(uint32, tag = "1")]
+    format: u32,
+    #[prost(uint32, tag = "2")]
+    id: u32,
+    #[prost(string, tag = "3")]
+    name: String,
+    #[prost(bool, tag = "4")]
+    is_superuser: bool,
+    #[prost(bool, tag = "5")]
+    inherits: bool,
+    #[prost(bool, tag = "6")]
+    creates_roles: bool,
+    #[prost(bool, tag = "7")]
+    creates_databases: bool,
+    #[prost(bool, tag = "8")]
+    can_login: bool,
+    #[prost(bool, tag = "9")]
+    replicates: bool,
+    #[prost(bool, tag = "10")]
+    bypasses_policies: bool,
+    #[prost(int32, optional, tag = "11")]
+    connection_limit: Option<i32>,
+    #[prost(string, optional, tag = "12")]
+    password: Option<String>,
+    #[prost(int64, optional, tag = "13")]
+    valid_until: Option<i64>,
+    #[prost(message, repeated, tag = "14")]
+    member_of: Vec<StoredMembership>,
+    /// Names and values in turn.
+    #[prost(string, repeated, tag = "15")]
+    settings: Vec<String>,
+    #[prost(string, optional, tag = "16")]
+    comment: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredMembership {
+    #[prost(uint32, tag = "1")]
+    role: u32,
+    #[prost(uint32, tag = "2")]
+    grantor: u32,
+    #[prost(bool, tag = "3")]
+    is_admin: bool,
+}
+
+/// The roles that PostgreSQL has from its beginning, but for the superuser: their members may do what they are called after.
+/// There are no files or programs of the node that some would be for.
+const PREDEFINED: [(Oid, &str); 14] = [
+    (oids::DATABASE_OWNER, "pg_database_owner"),
+    (oids::READ_ALL_DATA, "pg_read_all_data"),
+    (oids::WRITE_ALL_DATA, "pg_write_all_data"),
+    (oids::MONITOR, "pg_monitor"),
+    (oids::READ_ALL_SETTINGS, "pg_read_all_settings"),
+    (oids::READ_ALL_STATS, "pg_read_all_stats"),
+    (oids::SCAN_TABLES, "pg_stat_scan_tables"),
+    (oids::SIGNAL_BACKEND, "pg_signal_backend"),
+    (oids::CHECKPOINT, "pg_checkpoint"),
+    (4569, "pg_read_server_files"),
+    (4570, "pg_write_server_files"),
+    (4571, "pg_execute_server_program"),
+    // Cairn's own. The reserved prefix avoids name clashes and keeps them out of pg_dumpall.
+    (oids::READ_HISTORY, "pg_read_history"),
+    (oids::MANAGE_RANGES, "pg_manage_ranges"),
+];
+
+/// All roles at one version of the catalog.
+#[derive(Clone, Debug)]
+pub struct Roles {
+    by_id: BTreeMap<Oid, Arc<Role>>,
+    /// See [`CLUSTER_SETTINGS_ROW`].
+    cluster: Arc<Role>,
+    /// Commit timestamp of their last change, as [`crate::catalog::TableDesc::changed_at`]. Not stored.
+    pub changed_at: Timestamp,
+}
+
+impl Default for Roles {
+    fn default() -> Roles {
+        let membership = Membership { grantor: oids::POSTGRES_ROLE, is_admin: false };
+        let monitors = [oids::READ_ALL_SETTINGS, oids::READ_ALL_STATS, oids::SCAN_TABLES];
+        let predefined = PREDEFINED.iter().map(|(id, name)| {
+            let of = monitors.iter().filter(|_| *id == oids::MONITOR);
+            Role { member_of: of.map(|of| (*of, membership)).collect(), ..Role::new(*id, name) }
+        });
+        let built_in = predefined.chain([Role::postgres()]);
+        let by_id = built_in.map(|role| (role.id, Arc::new(role))).collect();
+        Roles { by_id, cluster: Arc::new(Role::new(CLUSTER_SETTINGS_ROW, "")), changed_at: Timestamp::ZERO }
+    }
+}
+
+impl Roles {
+    /// A role by OID.
+    pub fn get(&self, id: Oid) -> Option<&Arc<Role>> {
+        self.by_id.get(&id)
+    }
+
+    /// A role by name.
+    pub fn find(&self, name: &str) -> Option<&Arc<Role>> {
+        self.iter().find(|role| role.name == name)
+    }
+
+    /// All of them by OID.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Role>> {
+        self.by_id.values()
+    }
+
+    /// Returns the row that holds the cluster settings.
+    pub fn cluster(&self) -> &Role {
+        &self.cluster
+    }
+
+    /// Adds or replaces a role, or the cluster settings.
+    pub fn put(&mut self, role: Arc<Role>) {
+        if role.id == CLUSTER_SETTINGS_ROW {
+            self.cluster = role;
+        } else {
+            self.by_id.insert(role.id, role);
+        }
+    }
+
+    /// Removes a role.
+    pub fn remove(&mut self, id: Oid) {
+        self.by_id.remove(&id);
+    }
+
+    /// Whether these are the roles of `other`, whenever they were changed.
+    pub fn are(&self, other: &Roles) -> bool {
+        self.by_id == other.by_id && self.cluster == other.cluster
+    }
+
+    /// Whether `member` is `role`, or a member of it, or of a member of it.
+    pub fn is_member(&self, member: Oid, role: Oid) -> bool {
+        self.reaches(member, role, |_| true)
+    }
+
+    /// The same by way of roles that inherit: then it has the rights of `role`.
+    pub fn inherits(&self, member: Oid, role: Oid) -> bool {
+        self.reaches(member, role, |through| through.inherits)
+    }
+
+    fn reaches(&self, member: Oid, role: Oid, through: impl Fn(&Role) -> bool) -> bool {
+        if member == role {
+            return true;
+        }
+        let (mut seen, mut next) = (BTreeSet::from([member]), vec![member]);
+        while let Some(id) = next.pop() {
+            if id == role {
+                return true;
+            }
+            let on = self.get(id).filter(|member| through(member));
+            let of = on.into_iter().flat_map(|member| member.member_of.keys());
+            next.extend(of.filter(|id| seen.insert(**id)));
+        }
+        false
+    }
+}
+
+/// Whose rights count in a session. A role that was dropped has none.
+#[derive(Clone, Debug)]
+pub struct Acting {
+    /// Who has logged in, or who was named by SET SESSION AUTHORIZATION since.
+    pub session: Arc<Role>,
+    /// The role of SET ROLE, or else the same.
+    pub current: Arc<Role>,
+}
+
+impl Acting {
+    /// The same roles as they are in `roles`.
+    pub fn as_of(&self, roles: &Roles) -> Acting {
+        let now = |role: &Arc<Role>| {
+            let gone = || Arc::new(Role::new(role.id, &role.name));
+            roles.get(role.id).cloned().unwrap_or_else(gone)
+        };
+        Acting { session: now(&self.session), current: now(&self.current) }
+    }
+
+    /// Fails unless the current role is a superuser.
+    pub fn must_be_superuser(&self, message: &'static str) -> Result<()> {
+        if self.current.is_superuser { Ok(()) } else { Err(denied(message)) }
+    }
+}
+
+/// 42501.
+pub fn denied(message: impl Into<std::borrow::Cow<'static, str>>) -> SqlError {
+    SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, message)
+}
+
+/// Fails where a role must not cancel or end what a user has.
+pub fn check_signal(roles: &Roles, current: &Role, user: &str, terminates: bool) -> Result<()> {
+    if current.is_superuser {
+        return Ok(());
+    }
+    let user = roles.find(user);
+    let (doing, done, what) =
+        if terminates { ("terminate", "terminated", "process") } else { ("cancel", "canceled", "query") };
+    if user.is_none_or(|user| user.is_superuser) {
+        return Err(denied(format!("must be a superuser to {doing} superuser {what}")));
+    }
+    let is_member = user.is_some_and(|user| roles.is_member(current.id, user.id));
+    if !is_member && !roles.inherits(current.id, oids::SIGNAL_BACKEND) {
+        return Err(denied(format!(
+            "must be a member of the role whose {what} is being {done} or member of pg_signal_backend"
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_role_comes_back() {
+        let mut role = Role::new(20_000, "ann");
+        assert_eq!(Role::decode(&role.encode()).unwrap(), role);
+        role.can_login = true;
+        role.connection_limit = 0;
+        role.password = Some(Verifier::new("secret", [7; SALT_BYTES]));
+        role.valid_until = Some(0);
+        role.member_of.insert(10, Membership { grantor: 10, is_admin: true });
+        role.settings.push((0, "search_path".into(), "app, public".into()));
+        assert_eq!(Role::decode(&role.encode()).unwrap(), role);
+        assert!(Role::decode(b"\xff").is_err());
+    }
+
+    #[test]
+    fn members_of_members_are_members() {
+        let mut roles = Roles::default();
+        let membership = Membership { grantor: oids::POSTGRES_ROLE, is_admin: false };
+        // Each level has two roles, both of which are members of both of the next: 2^40 ways to the last.
+        for id in 100..180 {
+            let mut role = Role::new(id, &format!("r{id}"));
+            let above = id / 2 * 2 + 2;
+            role.member_of = [above, above + 1].map(|above| (above, membership)).into();
+            roles.put(Arc::new(role));
+        }
+        assert!(roles.is_member(100, 179) && roles.is_member(100, 100));
+        assert!(!roles.is_member(179, 100) && !roles.is_member(100, oids::POSTGRES_ROLE));
+    }
+}

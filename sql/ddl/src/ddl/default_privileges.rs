@@ -1,0 +1,89 @@
+//! Pending changes to default privileges.
+//!
+//! Default privileges are stored in the descriptor of a schema or database, yet every role may
+//! change its own. If ALTER DEFAULT PRIVILEGES locked that descriptor, any role could block DDL in
+//! the schema by leaving its transaction open. The statement therefore locks only the affected
+//! role's entries and records the change here. The transaction sees it as an overlay on the
+//! catalog, and locks and writes the descriptor during its commit.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_txn::LockStrength;
+
+use super::{Ddl, name_lock};
+use crate::Result;
+use crate::catalog::privilege::FutureRights;
+use crate::catalog::{Catalog, FIRST_USER_OID, TableDesc};
+use crate::types::Oid;
+
+/// The complete new entries for each pair of (schema or database, creating role).
+#[derive(Clone, Debug, Default)]
+pub struct PendingDefaultPrivileges(BTreeMap<(Oid, Oid), Vec<FutureRights>>);
+
+impl PendingDefaultPrivileges {
+    /// Returns whether nothing is left to write.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Applies the changes to `catalog`. Idempotent; ignores dropped schemas.
+    pub(super) fn overlay(&self, catalog: &mut Catalog) {
+        for ((holder, role), entries) in &self.0 {
+            let Some(mut holder) = catalog.get(*holder).map(|found| TableDesc::clone(found)) else {
+                continue;
+            };
+            holder.future_rights.retain(|entry| entry.role != *role);
+            holder.future_rights.extend(entries.iter().cloned());
+            holder.future_rights.sort_by_key(|entry| entry.id);
+            catalog.put(Arc::new(holder));
+        }
+    }
+}
+
+impl Ddl<'_> {
+    /// Locks and returns the default privileges of `role` in `holder`, a schema or database.
+    pub(super) async fn default_privileges_for_update(
+        &mut self,
+        holder: Oid,
+        role: Oid,
+    ) -> Result<Vec<FutureRights>> {
+        // Identifiers cannot contain a zero byte, so this key is no object's name.
+        self.txn.lock(&name_lock(holder, &format!("\0{role}")), LockStrength::Exclusive).await?;
+        self.node.catch_up_with(self.txn).await?;
+        let catalog = self.catalog();
+        let entries = catalog.get(holder).into_iter().flat_map(|holder| &holder.future_rights);
+        Ok(entries.filter(|entry| entry.role == role).cloned().collect())
+    }
+
+    /// Replaces the entries that [`Ddl::default_privileges_for_update`] returned.
+    pub(super) async fn set_default_privileges(
+        &mut self,
+        holder: Oid,
+        role: Oid,
+        entries: Vec<FutureRights>,
+    ) -> Result<()> {
+        let grantees = entries.iter().flat_map(|entry| &entry.list).map(|granted| granted.to);
+        let droppable: Vec<Oid> = grantees.chain([role]).filter(|id| *id >= FIRST_USER_OID).collect();
+        self.hold_roles(&droppable).await?;
+        self.changes.default_privileges.0.insert((holder, role), entries);
+        self.changes.count += 1;
+        Ok(())
+    }
+
+    /// Writes the pending changes. No user code may run between this call and the commit.
+    pub async fn write_default_privileges(&mut self) -> Result<()> {
+        self.strength = LockStrength::ShareUpdateExclusive;
+        let mut holders: Vec<Oid> = self.changes.default_privileges.0.keys().map(|key| key.0).collect();
+        holders.dedup();
+        for holder in holders {
+            // The result is the latest descriptor with the overlay applied.
+            if let Some(holder) = self.lock(holder).await? {
+                self.put(TableDesc::clone(&holder)).await?;
+            }
+        }
+        self.changes.default_privileges.0.clear();
+        self.changes.count += 1;
+        Ok(())
+    }
+}

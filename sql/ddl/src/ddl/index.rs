@@ -1,0 +1,401 @@
+//! CREATE and DROP INDEX, and the building of indexes over filled tables.
+//!
+//! A new index has an id that nobody reads yet, so its entries are written by commands of
+//! their own, sorted, whatever the table's size, a few of them at once and beside the scan of the
+//! table, which is locked exclusively meanwhile ([`Builder`]). Sorting shows a unique index its duplicates; where
+//! not all entries fit into memory at once, each command finds out in one pass that its keys are free. The id is listed as garbage first (in a
+//! transaction of its own) and taken off the list by the transaction that publishes the descriptor:
+//! after a crash or a rollback the collector removes what was built. Afterwards the transaction
+//! refreshes past the build, so that it can use the index itself.
+//!
+//! A REPEATABLE READ transaction cannot refresh, so it writes the entries as its own writes
+//! instead. They describe the latest committed rows. If its snapshot shows other rows, its queries
+//! do not use the new index, like those of PostgreSQL with an index marked `indcheckxmin`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_txn::{Isolation, LockStrength, Txn, TxnError, TxnOptions};
+
+use super::builder::{Builder, Destination};
+use super::constraint::Rows;
+use super::rewrite::NewValues;
+use super::{Ddl, SchemaChanges, exists, garbage, not_a};
+use crate::ast::{CreateIndex, Drop, Reindex, ReindexTarget};
+use crate::batch::{Batch, Column, Values};
+use crate::catalog::dependency::{ObjectRef, Part};
+use crate::catalog::{ColumnDesc, IndexDesc, TableDesc};
+use crate::exec::ExecEnv;
+use crate::exec::node::Building;
+use crate::exec::whole_table::WholeTable;
+use crate::exec::writer::TableWriter;
+use crate::plan::Rules;
+use crate::storage::object_lock;
+use crate::types::{Datum, Oid, TextContext};
+use crate::{Result, SqlError, SqlState};
+
+impl Ddl<'_> {
+    /// CREATE INDEX.
+    pub async fn create_index(&mut self, new: &CreateIndex) -> Result<()> {
+        if let Some(view) = self.find(&new.table).filter(|found| found.is_view()) {
+            let message = format!("cannot create index on relation \"{}\"", view.name);
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+                .detail("This operation is not supported for views."));
+        }
+        let table = self.lock_relation(&new.table, TableDesc::has_rows).await?;
+        self.must_own(&table)?;
+        let mut index = self.bind(|binder| binder.new_index(&table, new))?;
+        if new.name.is_none() {
+            index.name = self.free_name(&table, &index.column_names(&table), "idx");
+        }
+        let name = &index.name;
+        let taken = table.indexes.iter().any(|i| i.name == *name) || table.name == *name;
+        if taken || !self.lock_name(table.schema, name).await? {
+            if new.if_not_exists {
+                let message = format!("relation \"{name}\" already exists, skipping");
+                self.notice(SqlState::DUPLICATE_TABLE, message);
+                return Ok(());
+            }
+            return Err(exists(name));
+        }
+        if new.concurrently && table.is_partitioned() {
+            let message = format!("cannot create index on partitioned table \"{}\" concurrently", table.name);
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+        }
+        self.check_unique(&table, &index)?;
+        let (id, only) = (self.node.new_oid().await?, new.table.only && table.is_partitioned());
+        index.id = id;
+        if self.fills_online(&table, new.concurrently).await? {
+            return self.add_unfilled(&table, vec![(index, None)]).await;
+        }
+        index.is_incomplete = only && self.catalog().children(table.id).next().is_some();
+        self.add_index(&table, index).await?;
+        if only { Ok(()) } else { Box::pin(self.spread(table.id, id)).await }
+    }
+
+    /// Adds an index to a locked table and fills it.
+    pub(super) async fn add_index(&mut self, table: &TableDesc, index: IndexDesc) -> Result<()> {
+        let mut changed = table.clone();
+        changed.indexes.push(index);
+        let position = changed.indexes.len() - 1;
+        self.build(table, &changed, &[position], &NewValues::default()).await?;
+        self.put(changed).await?;
+        Ok(())
+    }
+
+    /// Fills the indexes at `positions` of `new` from the rows of `old`, the same table before the
+    /// change. Columns correspond by attribute number, but for those that get `values`, which go with all indexes; a
+    /// hidden row id that `old` lacks is assigned.
+    pub(super) async fn build(
+        &mut self,
+        old: &TableDesc,
+        new: &TableDesc,
+        positions: &[usize],
+        values: &NewValues,
+    ) -> Result<()> {
+        self.bind(|binder| binder.bind_expressions(new))?;
+        if new.is_partitioned() {
+            return Ok(());
+        }
+        let ids: Vec<Oid> = positions.iter().map(|position| new.indexes[*position].id).collect();
+        let has_fixed_snapshot = self.isolation == Isolation::RepeatableRead;
+        // A rewrite with new values makes the latest rows visible, as it does in PostgreSQL. Any
+        // other build must not change the rows that the transaction sees.
+        if has_fixed_snapshot
+            && !ids.is_empty()
+            && values.is_empty()
+            && Box::pin(Rows::changed_since_snapshot(old, self.txn)).await?
+        {
+            if positions.contains(&0) {
+                let reason = "could not serialize access due to concurrent update".to_owned();
+                let error = SqlError::from(TxnError::Retry { reason, key: None, other_session: None });
+                return Err(error
+                    .detail(format!(
+                        "Table \"{}\" must be rewritten, but has changed since the snapshot.",
+                        old.name
+                    ))
+                    .hint("Lock the table before the transaction's first query, or use READ COMMITTED."));
+            }
+            self.changes.indexes_after_snapshot.extend(&ids);
+        }
+        // Nobody else writes there until the commit: so most indexes of a new schema cost nothing but their description.
+        if !Rows::of(old, self.txn).await?.has_some(self.txn).await? {
+            return Ok(());
+        }
+        let destination = match has_fixed_snapshot {
+            true => Destination::Transaction,
+            false => Destination::Load(begin_building(self.node, self.txn, self.changes, &ids).await?),
+        };
+        let from: Vec<Option<usize>> =
+            new.columns.iter().map(|c| old.columns.iter().position(|o| o.attnum == c.attnum)).collect();
+        let hidden = new.columns.iter().position(|c| c.hidden);
+        let hidden = hidden.filter(|c| from[*c].is_none() || values.order.is_some());
+        let needed = needed(old, new, positions);
+        let read: Vec<usize> = needed.iter().filter_map(|c| from[*c]).collect();
+        let what = (positions, &needed[..]);
+        let mut builder = Builder::new(self.node, new, what, destination, self.memory, self.eval);
+        let mut rows = match values.order {
+            Some(index) => WholeTable::open_by(self.txn, old, &read, index).await?,
+            None => WholeTable::open(self.txn, self.node, old, &read).await?,
+        };
+        while let Some(batch) = rows.next(self.txn).await? {
+            let row_id = match hidden {
+                Some(_) => self.node.new_row_ids(batch.rows as u64).await? as i64,
+                None => 0,
+            };
+            let column = |column: &usize| {
+                let kind = new.columns[*column].ty.kind;
+                if hidden == Some(*column) {
+                    let ids = Values::I64((row_id..row_id + batch.rows as i64).collect());
+                    return Arc::new(Column::from_values(kind, ids, None));
+                }
+                match from[*column].and_then(|from| read.iter().position(|column| *column == from)) {
+                    Some(at) => batch.columns[at].clone(),
+                    None => {
+                        let missing = new.columns[*column].missing.as_ref().unwrap_or(&Datum::Null);
+                        Arc::new(Column::repeat(kind, missing, batch.rows))
+                    }
+                }
+            };
+            let mut made = Batch::new(needed.iter().map(column).collect(), batch.rows);
+            if !values.is_empty() {
+                made = values.renew(self, (old, &read, &batch), (new, &needed, &made)).await?;
+            }
+            check_nulls(new, &needed, &made, &self.eval.text)?;
+            builder.add(self.txn, made).await?;
+        }
+        builder.finish(self.txn).await?;
+        let is_late =
+            |position: &usize| new.indexes[*position].late.is_some() && !new.indexes[*position].unique;
+        let late = positions.iter().copied().filter(is_late);
+        let overlaps = |position: &usize| new.indexes[*position].excludes_others();
+        let (overlapping, late): (Vec<usize>, Vec<usize>) = late.partition(overlaps);
+        if !late.is_empty() {
+            self.check_late_keys(new, &late).await?;
+        }
+        for position in overlapping {
+            self.check_overlaps(new, position).await?;
+        }
+        // Under READ COMMITTED, the next statement's snapshot is later than the load.
+        if self.isolation == Isolation::Serializable {
+            let now = self.node.db().now().await?;
+            self.txn.refresh_to(now).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails where two rows have the same key in indexes whose keys are looked at late: that is found out by unique ones in
+    /// their place, which go again.
+    async fn check_late_keys(&mut self, table: &TableDesc, positions: &[usize]) -> Result<()> {
+        let mut twin = table.clone();
+        for position in positions {
+            let index = &mut twin.indexes[*position];
+            (index.unique, index.id) = (true, self.node.new_oid().await?);
+        }
+        Box::pin(self.build(table, &twin, positions, &NewValues::default())).await?;
+        for position in positions {
+            self.drop_index_data(twin.indexes[*position].id).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails where two rows overlap that an exclusion constraint does not let be together. Each is compared with all whose
+    /// other columns are equal, so rows are held in memory.
+    async fn check_overlaps(&mut self, table: &TableDesc, position: usize) -> Result<()> {
+        let writer = TableWriter::new(Arc::new(table.clone()), &Rules::default())?;
+        let mut rows = Rows::of(table, self.txn).await?;
+        let mut seen: BTreeMap<Bytes, Vec<Vec<Datum>>> = BTreeMap::new();
+        while let Some(chunk) = rows.next(self.txn).await? {
+            for row in chunk {
+                let Some(key) = writer.layout.indexes[position].shared_key(&row)? else { continue };
+                let others = seen.entry(key).or_default();
+                for other in others.iter() {
+                    if writer.excludes(position, &row, other, self.eval)? {
+                        return Err(writer.key_violation(position, &row, other, &self.eval.text));
+                    }
+                }
+                others.push(row);
+            }
+        }
+        Ok(())
+    }
+
+    /// REINDEX. The rows themselves are the primary index, which has nothing to be made of.
+    pub async fn reindex(&mut self, reindex: &Reindex) -> Result<()> {
+        let (name, only) = (&reindex.name, reindex.what == ReindexTarget::Index);
+        let found = if only { self.lock_index(name).await? } else { None };
+        let table = match found {
+            Some((table, _)) => table,
+            None if only && self.find(name).is_some() => return Err(not_a("index", &name.name)),
+            None if only => return Err(self.undefined(name)),
+            None if self.find(name).is_none() && self.find_index(name).is_some() => {
+                return Err(not_a("table or materialized view", &name.name));
+            }
+            None => self.lock_relation(name, TableDesc::has_rows).await?.id,
+        };
+        let old = self.locked(table);
+        match only {
+            true => self.must_own_index(&old, &name.name)?,
+            false => self.must_own(&old)?,
+        }
+        let is_meant = |at: &usize| found.is_none_or(|(_, id)| old.indexes[*at].id == id);
+        let positions: Vec<usize> = (1..old.indexes.len()).filter(is_meant).collect();
+        if old.is_partitioned() && only {
+            return Err(SqlError::unsupported("REINDEX INDEX of a partitioned table"));
+        }
+        if old.is_partitioned() {
+            for partition in self.lock_below(table).await? {
+                let partition = self.locked(partition);
+                if !partition.is_partitioned() {
+                    let all: Vec<usize> = (1..partition.indexes.len()).collect();
+                    self.renew_indexes(&partition, &all, reindex.concurrently).await?;
+                }
+            }
+            return Ok(());
+        }
+        self.renew_indexes(&old, &positions, reindex.concurrently).await
+    }
+
+    /// Builds some indexes of a table anew.
+    async fn renew_indexes(
+        &mut self,
+        old: &TableDesc,
+        positions: &[usize],
+        concurrently: bool,
+    ) -> Result<()> {
+        if positions.is_empty() {
+            return Ok(());
+        }
+        if self.fills_online(old, concurrently).await? {
+            return self.add_twins(old, positions).await;
+        }
+        let mut new = old.clone();
+        for position in positions {
+            self.renew_index(&mut new, *position).await?;
+        }
+        self.build(old, &new, positions, &NewValues::default()).await?;
+        for position in positions {
+            self.drop_index_data(old.indexes[*position].id).await?;
+        }
+        self.put(new).await?;
+        Ok(())
+    }
+
+    /// DROP INDEX.
+    pub async fn drop_indexes(&mut self, drop: &Drop) -> Result<()> {
+        let mut roots = Vec::new();
+        for name in &drop.names {
+            self.may_look_in(name.schema.as_deref())?;
+            let Some((table, position)) = self.find_index(name) else {
+                if self.find(name).is_some() {
+                    return Err(not_a("index", &name.name));
+                }
+                if drop.if_exists {
+                    self.notice(
+                        SqlState::SUCCESS,
+                        format!("index \"{}\" does not exist, skipping", name.name),
+                    );
+                    continue;
+                }
+                return Err(SqlError::new(
+                    SqlState::UNDEFINED_OBJECT,
+                    format!("index \"{name}\" does not exist"),
+                ));
+            };
+            let id = table.indexes[position].id;
+            self.must_own_index(&table, &table.indexes[position].name)?;
+            if drop.concurrently && table.is_partitioned() {
+                let message = format!("cannot drop partitioned index \"{}\" concurrently", name.name);
+                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+            }
+            let Some(table) = self.lock(table.id).await? else { continue };
+            let Some(position) = table.indexes.iter().position(|i| i.id == id) else { continue };
+            let index = &table.indexes[position];
+            self.must_own_index(&table, &index.name)?;
+            if let Some(whole) = index.parent {
+                let parent = table.partition_of().map(|parent| self.locked(parent));
+                let whole = parent.and_then(|parent| parent.indexes.iter().find(|i| i.id == whole).cloned());
+                let (name, whole) = (&index.name, whole.map_or_else(String::new, |whole| whole.name));
+                let message = format!("cannot drop index {name} because index {whole} requires it");
+                return Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message)
+                    .hint(format!("You can drop index {whole} instead.")));
+            }
+            if index.constraint || position == 0 {
+                return Err(SqlError::new(
+                    SqlState::DEPENDENT_OBJECTS,
+                    format!(
+                        "cannot drop index {0} because constraint {0} on table {1} requires it",
+                        index.name, table.name
+                    ),
+                )
+                .hint(format!("You can drop constraint {} on table {} instead.", index.name, table.name)));
+            }
+            roots.push(ObjectRef { object: table.id, part: Part::Index(id) });
+        }
+        self.drop_objects(&roots, drop.cascade).await
+    }
+}
+
+/// Marks new indexes as being built until the transaction ends: they are garbage unless it commits.
+pub async fn begin_building(
+    node: &Arc<ExecEnv>,
+    txn: &mut Txn,
+    changes: &mut SchemaChanges,
+    ids: &[Oid],
+) -> Result<Vec<Arc<Building>>> {
+    let mut building = Vec::with_capacity(ids.len());
+    for id in ids {
+        // For the other nodes, whose collectors do not see the mark.
+        txn.lock(&object_lock(*id), LockStrength::SchemaChange).await?;
+        let mark = Arc::new(node.begin_building(*id));
+        changes.building.push(mark.clone());
+        building.push(mark);
+    }
+    if !ids.is_empty() {
+        let mut listing = node.db().begin(TxnOptions::default());
+        listing.begin_statement().await?;
+        for id in ids {
+            garbage::list(&mut listing, *id, garbage::Reason::Building).await?;
+        }
+        listing.commit().await?;
+    }
+    for id in ids {
+        garbage::unlist(txn, *id).await?;
+    }
+    Ok(building)
+}
+
+/// The columns of a table that a build of some of its indexes looks at.
+fn needed(old: &TableDesc, new: &TableDesc, positions: &[usize]) -> Vec<usize> {
+    let same = |(a, b): (&ColumnDesc, &ColumnDesc)| (a.attnum, a.not_null) == (b.attnum, b.not_null);
+    let is_index = !positions.is_empty()
+        && !positions.contains(&0)
+        && old.columns.len() == new.columns.len()
+        && old.columns.iter().zip(&new.columns).all(same);
+    let in_keys = |column: &usize| {
+        let mut indexes = positions.iter().chain(&[0]).map(|position| &new.indexes[*position]);
+        indexes.any(|index| index.uses(new, *column))
+    };
+    (0..new.columns.len()).filter(|column| !is_index || in_keys(column)).collect()
+}
+
+/// Fails where a NOT NULL column holds a NULL.
+fn check_nulls(table: &TableDesc, columns: &[usize], rows: &Batch, text: &TextContext) -> Result<()> {
+    let first_null = |(position, values): (&usize, &Arc<Column>)| {
+        let row = (0..rows.rows).find(|row| values.is_null(*row))?;
+        Some((row, *position)).filter(|_| table.columns[*position].not_null)
+    };
+    let with_nulls = columns.iter().zip(&rows.columns).filter(|(_, values)| values.nulls().is_some());
+    let Some((_, position)) = with_nulls.filter_map(first_null).min() else { return Ok(()) };
+    let column = &table.columns[position];
+    let mut error = SqlError::new(
+        SqlState::NOT_NULL_VIOLATION,
+        format!("column \"{}\" of relation \"{}\" contains null values", column.name, table.name),
+    );
+    let fields = error.fields_mut();
+    fields.schema = text.schema_name(table.schema);
+    fields.table = Some(table.name.clone());
+    fields.column = Some(column.name.clone());
+    Err(error)
+}

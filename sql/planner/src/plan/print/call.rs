@@ -1,0 +1,219 @@
+//! Calls of functions, and their windows.
+
+use super::Printer;
+use super::expr::string;
+use crate::ast::{Exclusion, Expr, Frame, FrameBound, FunctionCall, Window};
+use crate::expr::deparse::VALUES;
+use crate::types::keyword::quote_identifier;
+use crate::types::name::routine_by_oid;
+
+impl Printer<'_> {
+    /// A function's call.
+    pub(super) fn call(&mut self, call: &FunctionCall) {
+        let name = call.name.name.as_str();
+        if call.name.schema.as_deref() == Some("pg_catalog") {
+            if VALUES.contains(&name) || name == "current_schema" {
+                // In the catalog's text, too, these are words.
+                self.push(&name.to_ascii_uppercase());
+                if !call.args.is_empty() {
+                    self.push("(");
+                    self.exprs(&call.args);
+                    self.push(")");
+                }
+                return;
+            }
+            if !self.is_stored() && self.special(name, &call.args) {
+                return;
+            }
+        }
+        let routine = self.notes.routines.get(&call.name.position).copied();
+        let shown = routine.and_then(|oid| match self.is_stored() {
+            true => Some(routine_by_oid(oid)),
+            false => self.context.names.as_ref()?.routine(oid).map(|(name, _)| name),
+        });
+        let shown =
+            shown.or_else(|| self.notes.types.get(&call.name.position).map(|(ty, _)| self.type_name(*ty)));
+        match (shown, call.name.schema.as_deref().filter(|s| self.is_stored() || *s != "pg_catalog")) {
+            (Some(shown), _) => self.push(&shown),
+            (None, Some(schema)) => {
+                self.out += &format!("{}.{}", quote_identifier(schema), quote_identifier(name));
+            }
+            (None, None) => self.name(name),
+        }
+        self.push(if call.distinct { "(DISTINCT " } else { "(" });
+        self.push(if call.star { "*" } else { "" });
+        for (n, arg) in call.args.iter().enumerate() {
+            self.push(if n == 0 { "" } else { ", " });
+            self.push(if call.variadic && n + 1 == call.args.len() { "VARIADIC " } else { "" });
+            if let Some(named) = (n + call.names.len()).checked_sub(call.args.len()) {
+                self.out += &format!("{} => ", quote_identifier(&call.names[named].name));
+            }
+            self.expr(arg);
+        }
+        if !call.order_by.is_empty() {
+            self.push(if call.within_group { ") WITHIN GROUP (ORDER BY " } else { " ORDER BY " });
+            self.order(&call.order_by, &[]);
+        }
+        self.push(")");
+        if let Some(filter) = &call.filter {
+            self.push(" FILTER (WHERE ");
+            self.expr(filter);
+            self.push(")");
+        }
+        if let Some(window) = &call.over {
+            self.push(" OVER ");
+            match &window.base {
+                Some(base) if window.is_base => self.name(&base.name),
+                _ => self.window(window),
+            }
+        }
+    }
+
+    pub(super) fn window(&mut self, window: &Window) {
+        let mut before = "(";
+        if let Some(base) = &window.base {
+            self.push(before);
+            self.name(&base.name);
+            before = " ";
+        }
+        if !window.partition_by.is_empty() {
+            self.push(before);
+            self.push("PARTITION BY ");
+            self.list(&window.partition_by, ", ", |printer, expr| printer.sorted_by(expr, &[]));
+            before = " ";
+        }
+        if !window.order_by.is_empty() {
+            self.push(before);
+            self.push("ORDER BY ");
+            self.order(&window.order_by, &[]);
+            before = " ";
+        }
+        if let Some(frame) = &window.frame {
+            self.push(before);
+            self.frame(frame);
+            before = " ";
+        }
+        self.push(if before == "(" { "()" } else { ")" });
+    }
+
+    fn frame(&mut self, frame: &Frame) {
+        self.out += &format!("{} {}", frame.unit.word(), if frame.is_between { "BETWEEN " } else { "" });
+        self.frame_bound(&frame.start, "UNBOUNDED PRECEDING");
+        if frame.is_between {
+            self.push(" AND ");
+            self.frame_bound(&frame.end, "UNBOUNDED FOLLOWING");
+        }
+        self.push(match frame.exclusion {
+            Exclusion::NoOthers => "",
+            Exclusion::CurrentRow => " EXCLUDE CURRENT ROW",
+            Exclusion::Group => " EXCLUDE GROUP",
+            Exclusion::Ties => " EXCLUDE TIES",
+        });
+    }
+
+    fn frame_bound(&mut self, bound: &FrameBound, unbounded: &str) {
+        let (distance, word) = match bound {
+            FrameBound::Unbounded => return self.push(unbounded),
+            FrameBound::CurrentRow => return self.push("CURRENT ROW"),
+            FrameBound::Preceding(distance) => (distance, " PRECEDING"),
+            FrameBound::Following(distance) => (distance, " FOLLOWING"),
+        };
+        self.plain(distance);
+        self.push(word);
+    }
+
+    /// Calls that SQL has a syntax for; false: it is none.
+    fn special(&mut self, name: &str, args: &[Expr]) -> bool {
+        // Words before the arguments, in their order.
+        let parts: Vec<(&str, &Expr)> = match (name, args) {
+            ("extract", [field, from]) if string(field).is_some() => {
+                self.out += &format!("EXTRACT({} FROM ", quote_identifier(string(field).unwrap_or_default()));
+                self.plain(from);
+                self.push(")");
+                return true;
+            }
+            ("timezone", [zone, time]) => {
+                self.push("(");
+                self.bare(time);
+                self.push(" AT TIME ZONE ");
+                self.bare(zone);
+                self.push(")");
+                return true;
+            }
+            ("overlaps", [start, end, other_start, other_end]) => {
+                let parts = [("((", start), (", ", end), (") OVERLAPS (", other_start), (", ", other_end)];
+                for (word, arg) in parts {
+                    self.push(word);
+                    self.plain(arg);
+                }
+                self.push("))");
+                return true;
+            }
+            ("normalize", [text, form @ ..]) if form.iter().all(|form| string(form).is_some()) => {
+                self.push("NORMALIZE(");
+                self.plain(text);
+                for form in form.iter().filter_map(string) {
+                    self.out += &format!(", {form}");
+                }
+                self.push(")");
+                return true;
+            }
+            ("is_normalized", [text, form @ ..]) if form.iter().all(|form| string(form).is_some()) => {
+                self.push("(");
+                self.bare(text);
+                self.push(" IS ");
+                for form in form.iter().filter_map(string) {
+                    self.out += &format!("{form} ");
+                }
+                self.push("NORMALIZED)");
+                return true;
+            }
+            ("position", [text, part]) => {
+                self.push("POSITION((");
+                self.plain(part);
+                self.push(") IN (");
+                self.plain(text);
+                self.push("))");
+                return true;
+            }
+            ("btrim" | "ltrim" | "rtrim", [text, rest @ ..]) => {
+                let side = match name {
+                    "btrim" => "BOTH",
+                    "ltrim" => "LEADING",
+                    _ => "TRAILING",
+                };
+                self.out += &format!("TRIM({side} ");
+                for characters in rest {
+                    self.plain(characters);
+                    self.push(" ");
+                }
+                self.push("FROM ");
+                self.plain(text);
+                self.push(")");
+                return true;
+            }
+            ("substring", [text, pattern, escape]) if string(pattern).is_some() => {
+                vec![("SUBSTRING(", text), (" SIMILAR ", pattern), (" ESCAPE ", escape)]
+            }
+            // With a regular expression it is a plain call.
+            ("substring", [_, pattern]) if string(pattern).is_some() => return false,
+            ("substring", [text, from, count @ ..]) => {
+                let mut parts = vec![("SUBSTRING(", text), (" FROM ", from)];
+                parts.extend(count.iter().map(|count| (" FOR ", count)));
+                parts
+            }
+            ("overlay", [text, new, from, count @ ..]) => {
+                let mut parts = vec![("OVERLAY(", text), (" PLACING ", new), (" FROM ", from)];
+                parts.extend(count.iter().map(|count| (" FOR ", count)));
+                parts
+            }
+            _ => return false,
+        };
+        for (word, arg) in parts {
+            self.push(word);
+            self.plain(arg);
+        }
+        self.push(")");
+        true
+    }
+}

@@ -1,0 +1,797 @@
+//! Expressions.
+//!
+//! People see what PostgreSQL makes of them: BETWEEN as two comparisons, LIKE as an operator, conversions that nobody wrote. The catalog
+//! keeps the constructs, which plan better. Without [`super::Layout::pretty`] each operation has parentheses.
+
+use super::Printer;
+use crate::ast::{ChainLink, Expr, ExprKind, FunctionCall, LikeKind, Literal, OperatorName, TypeName};
+use crate::func::quote_literal;
+use crate::types::keyword::quote_identifier;
+use crate::types::name::operator_by_oid;
+use crate::types::{Category, Datum, Type, TypeKind, text_of};
+
+/// Longer chains of operators are not nested: that would be too deep to read back.
+const MAX_NESTED: usize = 16;
+
+/// Kinds of operations, as far as they decide about parentheses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// A name, constant, call or what has delimiters of its own.
+    Word,
+    Field,
+    /// An operator; of the arithmetic ones, which.
+    Operator(Option<char>),
+    /// `IS NULL`, a subquery and the like.
+    Test,
+    And,
+    Or,
+    Not,
+    Cast,
+    /// Always with parentheses.
+    Other,
+}
+
+impl Kind {
+    /// Whether it needs no parentheses as an operand. `first`: it is the left one.
+    fn is_simple_in(self, parent: Kind, first: bool) -> bool {
+        let is_logic = matches!(parent, Kind::And | Kind::Or | Kind::Not);
+        match self {
+            Kind::Word => true,
+            Kind::Field => parent != Kind::Field,
+            Kind::Operator(own) => match (own, parent) {
+                (Some(own), Kind::Operator(Some(parent))) => {
+                    let (is_weak, is_below_weak) = ("+-".contains(own), "+-".contains(parent));
+                    !is_weak && is_below_weak || is_weak == is_below_weak && first
+                }
+                _ => is_logic,
+            },
+            Kind::Test => is_logic,
+            Kind::And | Kind::Not => matches!(parent, Kind::And | Kind::Or),
+            Kind::Or => parent == Kind::Or,
+            Kind::Cast | Kind::Other => false,
+        }
+    }
+}
+
+fn operator(symbol: &str) -> Kind {
+    Kind::Operator(symbol.chars().next().filter(|c| symbol.len() == 1 && "+-*/%".contains(*c)))
+}
+
+/// A constant without the type that the catalog's text gives it.
+fn unlabeled(expr: &Expr) -> &Expr {
+    match &expr.kind {
+        ExprKind::Cast { operand, .. } if matches!(operand.kind, ExprKind::Literal(_)) => operand,
+        _ => expr,
+    }
+}
+
+/// The digits of `b101` and `x5`.
+fn binary(bits: &str) -> String {
+    match bits.strip_prefix(['x', 'X']) {
+        Some(digits) => digits
+            .chars()
+            .filter_map(|digit| digit.to_digit(16))
+            .map(|digit| format!("{digit:04b}"))
+            .collect(),
+        None => bits[1..].to_owned(),
+    }
+}
+
+pub(super) fn string(expr: &Expr) -> Option<&str> {
+    match &unlabeled(expr).kind {
+        ExprKind::Literal(Literal::String(text)) => Some(text),
+        _ => None,
+    }
+}
+
+/// Whether an expression names a column, subqueries aside.
+fn is_variable(expr: &Expr) -> bool {
+    match &expr.kind {
+        ExprKind::Column(_) => true,
+        ExprKind::Cast { operand, .. } | ExprKind::Unary { operand, .. } => is_variable(operand),
+        ExprKind::Chain { first, rest } => {
+            is_variable(first) || rest.iter().any(|link| is_variable(&link.operand))
+        }
+        ExprKind::Function(call) => call.args.iter().any(is_variable),
+        _ => false,
+    }
+}
+
+impl Printer<'_> {
+    /// The conversion of an expression that the text does not show, where people are to see it.
+    fn conversion(&self, expr: &Expr) -> Option<(Type, Type)> {
+        // A chain's own place is that of its first operator.
+        let is_long = matches!(&expr.kind, ExprKind::Chain { rest, .. } if rest.len() > 1);
+        self.notes.casts.get(&expr.position).copied().filter(|_| !self.is_stored() && !is_long)
+    }
+
+    pub(super) fn is_converted(&self, expr: &Expr) -> bool {
+        self.conversion(expr).is_some()
+    }
+
+    /// Whether it is a column or a constant.
+    pub(super) fn is_word(&self, expr: &Expr) -> bool {
+        let is_word = matches!(unlabeled(expr).kind, ExprKind::Column(_) | ExprKind::Literal(_));
+        is_word && !self.is_converted(expr)
+    }
+
+    /// Whether it is a function's call, or was converted by one.
+    pub(super) fn is_call(&self, expr: &Expr) -> bool {
+        let is_function = |(_, to): (Type, Type)| to.kind.category() != Category::String;
+        self.conversion(expr).map_or(matches!(expr.kind, ExprKind::Function(_)), is_function)
+    }
+
+    fn kind(&self, expr: &Expr, first: bool) -> Kind {
+        match self.conversion(expr) {
+            Some((_, to)) => self.kind_of_cast(expr, to, first),
+            None => self.plain_kind(expr, first),
+        }
+    }
+
+    /// Conversions by a function are calls; others are as simple as what they convert.
+    fn kind_of_cast(&self, operand: &Expr, to: Type, first: bool) -> Kind {
+        let is_call = to.kind.category() != Category::String;
+        let is_simple = is_call || self.plain_kind(operand, first).is_simple_in(Kind::Cast, first);
+        if is_simple { Kind::Word } else { Kind::Cast }
+    }
+
+    fn plain_kind(&self, expr: &Expr, first: bool) -> Kind {
+        match &expr.kind {
+            ExprKind::Field { .. } => Kind::Field,
+            ExprKind::Unary { .. } => Kind::Operator(None),
+            ExprKind::Chain { rest, .. } => operator(&rest[rest.len() - 1].operator.symbol),
+            ExprKind::Like { .. } => Kind::Operator(None),
+            ExprKind::And(_) => Kind::And,
+            ExprKind::Or(_) => Kind::Or,
+            ExprKind::Not(_) => Kind::Not,
+            ExprKind::IsDistinct { negated: true, .. } | ExprKind::InSubquery { negated: true, .. } => {
+                Kind::Not
+            }
+            ExprKind::Between { negated, symmetric, .. } => {
+                if negated == symmetric {
+                    Kind::And
+                } else {
+                    Kind::Or
+                }
+            }
+            ExprKind::InList { items, .. } if items.len() == 1 => Kind::Operator(None),
+            ExprKind::InList { items, negated, .. } if items.iter().any(is_variable) => {
+                if *negated {
+                    Kind::And
+                } else {
+                    Kind::Or
+                }
+            }
+            ExprKind::IsNull { .. }
+            | ExprKind::IsBool { .. }
+            | ExprKind::IsDistinct { .. }
+            | ExprKind::InSubquery { .. }
+            | ExprKind::QuantifiedSubquery { .. }
+            | ExprKind::Subquery(_)
+            | ExprKind::Exists(_)
+            | ExprKind::ArraySubquery(_) => Kind::Test,
+            ExprKind::InList { .. } | ExprKind::QuantifiedArray { .. } | ExprKind::Collate { .. } => {
+                Kind::Other
+            }
+            ExprKind::Cast { operand, ty } => match self.notes.types.get(&ty.position) {
+                _ if self.notes.idle_casts.contains(&expr.position) => self.kind(operand, first),
+                Some((to, None)) => self.kind_of_cast(operand, *to, first),
+                _ => Kind::Cast,
+            },
+            _ => Kind::Word,
+        }
+    }
+
+    /// An expression.
+    pub(super) fn expr(&mut self, expr: &Expr) {
+        match self.conversion(expr) {
+            Some((_, to)) => self.converted(expr, &self.type_name(to), Printer::plain),
+            None => self.plain(expr),
+        }
+    }
+
+    /// `(expression)::type`
+    fn converted(&mut self, operand: &Expr, ty: &str, print: impl FnOnce(&mut Self, &Expr)) {
+        let is_simple = self.plain_kind(operand, false).is_simple_in(Kind::Cast, false);
+        let needs = !self.is_pretty() || !is_simple;
+        self.push(if needs { "(" } else { "" });
+        print(self, operand);
+        self.push(if needs { ")" } else { "" });
+        self.out += &format!("::{ty}");
+    }
+
+    /// An expression as an operand.
+    fn operand(&mut self, expr: &Expr, parent: Kind, first: bool) {
+        let needs = self.is_pretty() && !self.kind(expr, first).is_simple_in(parent, first);
+        self.push(if needs { "(" } else { "" });
+        self.expr(expr);
+        self.push(if needs { ")" } else { "" });
+    }
+
+    /// An operation, with parentheses unless only those are wanted that are needed.
+    fn operation(&mut self, print: impl FnOnce(&mut Self)) {
+        self.push(if self.is_pretty() { "" } else { "(" });
+        print(self);
+        self.push(if self.is_pretty() { "" } else { ")" });
+    }
+
+    fn binary(&mut self, left: &Expr, symbol: &str, right: &Expr) {
+        self.operation(|printer| {
+            printer.operand(left, operator(symbol), true);
+            printer.out += &format!(" {symbol} ");
+            printer.operand(right, operator(symbol), false);
+        });
+    }
+
+    /// Several conditions, all or one of which must hold.
+    fn logic(&mut self, parts: usize, all: bool, mut part: impl FnMut(&mut Self, usize)) {
+        self.operation(|printer| {
+            for n in 0..parts {
+                printer.push(if n == 0 {
+                    ""
+                } else if all {
+                    " AND "
+                } else {
+                    " OR "
+                });
+                part(printer, n);
+            }
+        });
+    }
+
+    pub(super) fn exprs(&mut self, items: &[Expr]) {
+        self.list(items, ", ", |printer, item| printer.expr(item));
+    }
+
+    /// What people see the relation called whose whole row this is, if it is one.
+    fn whole_row(&self, expr: &Expr) -> Option<String> {
+        let (relation, _) = self.notes.rows.get(&expr.position).filter(|_| !self.is_stored())?;
+        Some(self.called.get(relation)?.name.clone())
+    }
+
+    /// Whether a column is shown by its own name where it was written as a field.
+    fn names_column(&self, field: &Expr) -> bool {
+        self.notes.columns.contains_key(&field.position) && (self.row.is_some() || !self.is_stored())
+    }
+
+    /// Whether a function's argument names a column of another item of FROM.
+    pub(super) fn names_sibling(&self, expr: &Expr) -> bool {
+        let any = |items: &[Expr]| items.iter().any(|item| self.names_sibling(item));
+        match &expr.kind {
+            ExprKind::Column(_) => {
+                let column = self.notes.columns.get(&expr.position);
+                column.and_then(|c| c.relation).is_some_and(|relation| self.siblings.contains(&relation))
+            }
+            ExprKind::Cast { operand, .. }
+            | ExprKind::Unary { operand, .. }
+            | ExprKind::Grouped(operand)
+            | ExprKind::Field { operand, .. } => self.names_sibling(operand),
+            ExprKind::Subscript { array, index } => self.names_sibling(array) || self.names_sibling(index),
+            ExprKind::Chain { first, rest } => {
+                self.names_sibling(first) || rest.iter().any(|link| self.names_sibling(&link.operand))
+            }
+            ExprKind::Function(call) => any(&call.args),
+            ExprKind::Array(items) | ExprKind::Row(items) | ExprKind::Coalesce(items) => any(items),
+            _ => false,
+        }
+    }
+
+    /// An expression without what it is converted to where it stands.
+    pub(super) fn plain(&mut self, expr: &Expr) {
+        let notes = self.notes;
+        match &expr.kind {
+            ExprKind::Column(_) if notes.parameters.contains_key(&expr.position) => {
+                let (slot, field) = &notes.parameters[&expr.position];
+                self.parameter_field(*slot, field.as_deref());
+            }
+            ExprKind::Column(_) | ExprKind::Wildcard(_) if self.whole_row(expr).is_some() => {
+                self.out += &format!("{}.*", quote_identifier(&self.whole_row(expr).unwrap_or_default()));
+            }
+            ExprKind::Column(parts) if self.notes.routines.contains_key(&expr.position) => {
+                self.call(&FunctionCall::of_row(parts, expr.position));
+            }
+            // A field of a whole row is a column.
+            ExprKind::Field { .. } if self.names_column(expr) => {
+                let column = &self.notes.columns[&expr.position];
+                match self.row {
+                    Some(name) => self.push(&name(column)),
+                    None => self.column(column),
+                }
+            }
+            ExprKind::Column(parts) => {
+                if let Some((target, name)) = self.conflict_target.zip(parts.last()) {
+                    return self.target_column(target, &name.name);
+                }
+                let column = self.notes.columns.get(&expr.position);
+                let is_row = self.notes.rows.contains_key(&expr.position);
+                if let (Some(name), Some(column), false) = (self.row, column, is_row) {
+                    return self.push(&name(column));
+                }
+                match column.filter(|_| !self.is_stored()) {
+                    Some(column) => self.column(column),
+                    // As it was written, but without the schema: that may get another name.
+                    None => {
+                        self.list(&parts[parts.len().saturating_sub(2)..], ".", |p, part| p.name(&part.name))
+                    }
+                }
+            }
+            ExprKind::Wildcard(parts) => {
+                // The schema or routine that qualifies the name may be renamed.
+                let parts = &parts[parts.len().saturating_sub(1)..];
+                self.list(parts, ".", |printer, part| printer.name(&part.name));
+                self.push(".*");
+            }
+            ExprKind::Literal(literal) => self.literal(literal, expr.position),
+            ExprKind::Param(index) => self.parameter(*index),
+            ExprKind::Unary { operator: symbol, operand } => self.operation(|printer| {
+                printer.operator(symbol, expr.position);
+                printer.push(" ");
+                printer.operand(operand, Kind::Operator(None), false);
+            }),
+            ExprKind::Chain { first, rest } => self.chain(first, rest),
+            ExprKind::And(items) => {
+                self.logic(items.len(), true, |p, n| p.operand(&items[n], Kind::And, n == 0))
+            }
+            ExprKind::Or(items) => {
+                self.logic(items.len(), false, |p, n| p.operand(&items[n], Kind::Or, n == 0))
+            }
+            ExprKind::Not(operand) => self.negation(|printer| printer.operand(operand, Kind::Not, false)),
+            ExprKind::IsNull { operand, negated } => {
+                self.test(operand, if *negated { " IS NOT NULL" } else { " IS NULL" });
+            }
+            ExprKind::IsBool { operand, value, negated } => {
+                let word = value.map_or("UNKNOWN", |value| if value { "TRUE" } else { "FALSE" });
+                self.test(operand, &format!(" IS {}{word}", if *negated { "NOT " } else { "" }));
+            }
+            ExprKind::IsDistinct { left, right, negated } => {
+                let distinct = |printer: &mut Self| {
+                    printer.operation(|printer| {
+                        printer.operand(left, Kind::Test, true);
+                        printer.push(" IS DISTINCT FROM ");
+                        printer.operand(right, Kind::Test, false);
+                    });
+                };
+                if *negated { self.negation(distinct) } else { distinct(self) }
+            }
+            ExprKind::Between { .. } => self.between(expr),
+            ExprKind::InList { left, items, negated } => self.in_list(left, items, *negated),
+            ExprKind::InSubquery { left, query, negated } => {
+                let within = |printer: &mut Self| {
+                    printer.push("(");
+                    printer.compared(left);
+                    printer.push(" IN (");
+                    printer.query(query, None, false);
+                    printer.push("))");
+                };
+                if *negated { self.negation(within) } else { within(self) }
+            }
+            ExprKind::Like { .. } => self.like(expr),
+            ExprKind::QuantifiedArray { left, operator: symbol, all, array } => self.operation(|printer| {
+                printer.operand(left, Kind::Other, true);
+                printer.push(" ");
+                printer.operator(symbol, expr.position);
+                printer.push(if *all { " ALL (" } else { " ANY (" });
+                printer.expr(array);
+                printer.push(")");
+            }),
+            ExprKind::QuantifiedSubquery { left, operator: symbol, all, query } => {
+                self.push("(");
+                self.compared(left);
+                if symbol.symbol == "=" && !all {
+                    self.push(" IN (");
+                } else {
+                    self.push(" ");
+                    self.operator(symbol, expr.position);
+                    self.push(if *all { " ALL (" } else { " ANY (" });
+                }
+                self.query(query, None, false);
+                self.push("))");
+            }
+            ExprKind::Function(call) => self.call(call),
+            ExprKind::Cast { operand, ty } => self.cast(expr, operand, ty),
+            ExprKind::Collate { operand, collation } => self.operation(|printer| {
+                printer.operand(operand, Kind::Other, false);
+                printer.out += &format!(" COLLATE {}", quote_identifier(&collation.name));
+            }),
+            ExprKind::Case { operand, whens, otherwise } => {
+                self.case(operand.as_deref(), whens, otherwise.as_deref(), expr.position);
+            }
+            ExprKind::Coalesce(args) => self.form("COALESCE", args),
+            ExprKind::NullIf(left, right) => {
+                self.push("NULLIF(");
+                self.expr(left);
+                self.push(", ");
+                self.expr(right);
+                self.push(")");
+            }
+            ExprKind::MinMax { greatest, args } => {
+                self.form(if *greatest { "GREATEST" } else { "LEAST" }, args)
+            }
+            ExprKind::Subquery(query) => {
+                self.push("(");
+                self.query(query, None, false);
+                self.push(")");
+            }
+            ExprKind::Exists(query) => {
+                self.push("(EXISTS (");
+                self.query(query, None, false);
+                self.push("))");
+            }
+            ExprKind::ArraySubquery(query) => {
+                self.push("ARRAY(");
+                self.query(query, None, false);
+                self.push(")");
+            }
+            ExprKind::Array(items) => {
+                self.push("ARRAY[");
+                self.exprs(items);
+                self.push("]");
+            }
+            ExprKind::Row(items) => self.form("ROW", items),
+            ExprKind::Grouping(items) => self.form("GROUPING", items),
+            ExprKind::Field { operand, name } => {
+                self.push("(");
+                self.expr(operand);
+                self.out += &format!(").{}", quote_identifier(&name.name));
+            }
+            ExprKind::Fields(operand) => {
+                self.push("(");
+                self.expr(operand);
+                self.push(").*");
+            }
+            ExprKind::Grouped(operand) => {
+                self.push("(");
+                self.expr(operand);
+                self.push(")");
+            }
+            ExprKind::Subscript { array, index } => {
+                self.subscripted(array);
+                self.push("[");
+                self.expr(index);
+                self.push("]");
+            }
+            ExprKind::Slice { array, low, high } => {
+                self.subscripted(array);
+                self.push("[");
+                low.iter().for_each(|low| self.expr(low));
+                self.push(":");
+                high.iter().for_each(|high| self.expr(high));
+                self.push("]");
+            }
+            ExprKind::Default => self.push("DEFAULT"),
+        }
+    }
+
+    /// An operator; `position`: where it stands.
+    fn operator(&mut self, name: &OperatorName, position: usize) {
+        let symbol = &name.symbol;
+        let users = self.notes.operators.get(&position).copied();
+        let shown = users.and_then(|oid| match self.is_stored() {
+            true => Some(operator_by_oid(oid, symbol)),
+            false => self.context.operator_name(oid),
+        });
+        match (shown, name.schema.as_deref().filter(|schema| *schema != "pg_catalog")) {
+            (Some(shown), _) => self.push(&shown),
+            (None, Some(schema)) => self.out += &format!("OPERATOR({}.{symbol})", quote_identifier(schema)),
+            (None, None) => self.push(symbol),
+        }
+    }
+
+    /// What a subquery's rows are compared with.
+    fn compared(&mut self, expr: &Expr) {
+        match &expr.kind {
+            ExprKind::Row(items) if items.len() > 1 => self.form("", items),
+            _ => self.expr(expr),
+        }
+    }
+
+    fn form(&mut self, name: &str, args: &[Expr]) {
+        self.out += &format!("{name}(");
+        self.exprs(args);
+        self.push(")");
+    }
+
+    fn test(&mut self, operand: &Expr, test: &str) {
+        self.operation(|printer| {
+            printer.operand(operand, Kind::Test, false);
+            printer.push(test);
+        });
+    }
+
+    fn negation(&mut self, print: impl FnOnce(&mut Self)) {
+        self.operation(|printer| {
+            printer.push("NOT ");
+            print(printer);
+        });
+    }
+
+    fn subscripted(&mut self, array: &Expr) {
+        let needs = !matches!(
+            array.kind,
+            ExprKind::Column(_)
+                | ExprKind::Field { .. }
+                | ExprKind::Grouped(_)
+                | ExprKind::Subscript { .. }
+                | ExprKind::Slice { .. }
+        );
+        self.push(if needs { "(" } else { "" });
+        self.expr(array);
+        self.push(if needs { ")" } else { "" });
+    }
+
+    /// Operators of one strength, from the left.
+    fn chain(&mut self, first: &Expr, rest: &[ChainLink]) {
+        if let (ExprKind::Row(_), [link]) = (&first.kind, rest)
+            && matches!(link.operand.kind, ExprKind::Subquery(_))
+        {
+            self.push("(");
+            self.compared(first);
+            self.push(" ");
+            self.operator(&link.operator, link.position);
+            self.push(" ");
+            self.plain(&link.operand);
+            return self.push(")");
+        }
+        let symbol = |n: usize| operator(&rest[n].operator.symbol);
+        // What each operator makes is the left operand of the next.
+        let has_users = rest.iter().any(|link| self.notes.operators.contains_key(&link.position));
+        let is_flat = self.is_stored() && rest.len() > MAX_NESTED && !has_users;
+        let needs = |n: usize, pretty: bool| match pretty {
+            true => n + 1 < rest.len() && !symbol(n).is_simple_in(symbol(n + 1), true),
+            false => !is_flat || n + 1 == rest.len(),
+        };
+        let pretty = self.is_pretty();
+        (0..rest.len()).filter(|n| needs(*n, pretty)).for_each(|_| self.push("("));
+        self.operand(first, symbol(0), true);
+        for (n, link) in rest.iter().enumerate() {
+            self.push(" ");
+            self.operator(&link.operator, link.position);
+            self.push(" ");
+            self.operand(&link.operand, symbol(n), false);
+            self.push(if needs(n, pretty) { ")" } else { "" });
+        }
+    }
+
+    fn between(&mut self, expr: &Expr) {
+        let ExprKind::Between { operand, low, high, negated, symmetric } = &expr.kind else { return };
+        if self.is_stored() {
+            // Its value is computed once.
+            return self.operation(|printer| {
+                printer.expr(operand);
+                printer.push(if *negated { " NOT BETWEEN " } else { " BETWEEN " });
+                printer.push(if *symmetric { "SYMMETRIC " } else { "" });
+                printer.expr(low);
+                printer.push(" AND ");
+                printer.expr(high);
+            });
+        }
+        let (above, below) = if *negated { ("<", ">") } else { (">=", "<=") };
+        let within = |printer: &mut Self, low: &Expr, high: &Expr| {
+            let pairs = [(above, low), (below, high)];
+            printer.logic(2, !negated, |p, n| p.binary(operand, pairs[n].0, pairs[n].1));
+        };
+        if !symmetric {
+            return within(self, low, high);
+        }
+        self.logic(2, *negated, |printer, n| {
+            // Only an OR needs them in an AND.
+            let needs = printer.is_pretty() && *negated;
+            printer.push(if needs { "(" } else { "" });
+            if n == 0 {
+                within(printer, low, high)
+            } else {
+                within(printer, high, low)
+            }
+            printer.push(if needs { ")" } else { "" });
+        });
+    }
+
+    fn in_list(&mut self, left: &Expr, items: &[Expr], negated: bool) {
+        if self.is_stored() {
+            return self.operation(|printer| {
+                printer.expr(left);
+                printer.push(if negated { " NOT IN (" } else { " IN (" });
+                printer.exprs(items);
+                printer.push(")");
+            });
+        }
+        let symbol = if negated { "<>" } else { "=" };
+        let (variable, constant): (Vec<&Expr>, Vec<&Expr>) = items.iter().partition(|item| is_variable(item));
+        let is_array = constant.len() > 1;
+        let single: Vec<&Expr> = if is_array { variable } else { items.iter().collect() };
+        let parts = single.len() + usize::from(is_array);
+        let part = |printer: &mut Self, n: usize| match n.checked_sub(usize::from(is_array)) {
+            Some(n) => printer.binary(left, symbol, single[n]),
+            None => printer.any_of(left, symbol, &constant),
+        };
+        match parts {
+            1 => part(self, 0),
+            _ => self.logic(parts, negated, |printer, n| {
+                let needs = printer.is_pretty() && is_array && n == 0;
+                printer.push(if needs { "(" } else { "" });
+                part(printer, n);
+                printer.push(if needs { ")" } else { "" });
+            }),
+        }
+    }
+
+    /// `left = ANY (ARRAY[…])`, or `<> ALL`.
+    fn any_of(&mut self, left: &Expr, symbol: &str, items: &[&Expr]) {
+        // PostgreSQL finds the type of the array before it knows that it compares texts.
+        let is_varchar = self
+            .conversion(left)
+            .is_some_and(|(from, to)| (from.kind, to.kind) == (TypeKind::Varchar, TypeKind::Text));
+        self.operation(|printer| {
+            printer.operand(left, Kind::Other, true);
+            printer.out += &format!(" {symbol} {} (", if symbol == "=" { "ANY" } else { "ALL" });
+            let nested = is_varchar && !printer.is_pretty();
+            printer.push(if nested { "(ARRAY[" } else { "ARRAY[" });
+            for (n, item) in items.iter().enumerate() {
+                printer.push(if n == 0 { "" } else { ", " });
+                match (printer.notes.constants.get(&unlabeled(item).position), is_varchar) {
+                    (Some((value, _)), true) => {
+                        let text = printer.constant(value, Type::new(TypeKind::Varchar));
+                        printer.push(&text);
+                    }
+                    _ => printer.expr(item),
+                }
+            }
+            printer.push(if nested { "])" } else { "]" });
+            printer.push(if is_varchar { "::text[])" } else { ")" });
+        });
+    }
+
+    fn like(&mut self, expr: &Expr) {
+        let ExprKind::Like { left, pattern, escape, kind, negated } = &expr.kind else { return };
+        if self.is_stored() {
+            return self.operation(|printer| {
+                printer.expr(left);
+                printer.push(if *negated { " NOT" } else { "" });
+                printer.push(match kind {
+                    LikeKind::Like => " LIKE ",
+                    LikeKind::ILike => " ILIKE ",
+                    LikeKind::SimilarTo => " SIMILAR TO ",
+                });
+                printer.expr(pattern);
+                if let Some(escape) = escape {
+                    printer.push(" ESCAPE ");
+                    printer.expr(escape);
+                }
+            });
+        }
+        let symbol = match kind {
+            LikeKind::Like => "~~",
+            LikeKind::ILike => "~~*",
+            LikeKind::SimilarTo => "~",
+        };
+        let helper = match (kind, escape) {
+            (LikeKind::SimilarTo, _) => Some("similar_to_escape("),
+            (_, Some(_)) => Some("like_escape("),
+            _ => None,
+        };
+        self.operation(|printer| {
+            printer.operand(left, Kind::Operator(None), true);
+            printer.out += &format!(" {}{symbol} ", if *negated { "!" } else { "" });
+            let Some(helper) = helper else { return printer.operand(pattern, Kind::Operator(None), false) };
+            printer.push(helper);
+            printer.expr(pattern);
+            if let Some(escape) = escape {
+                printer.push(", ");
+                printer.expr(escape);
+            }
+            printer.push(")");
+        });
+    }
+
+    fn cast(&mut self, expr: &Expr, operand: &Expr, ty: &TypeName) {
+        let Some((to, domain)) = self.notes.types.get(&ty.position).copied() else {
+            return self.expr(operand);
+        };
+        let is_constant = matches!(operand.kind, ExprKind::Literal(Literal::String(_) | Literal::Null));
+        let is_typed = self.notes.constants.contains_key(&operand.position);
+        if is_constant && is_typed && domain.is_none() {
+            return self.expr(operand);
+        }
+        if self.notes.idle_casts.contains(&expr.position) && domain.is_none() && !self.is_stored() {
+            return self.expr(operand);
+        }
+        let name = domain.map_or_else(|| self.type_name(to), |domain| self.domain_name(domain));
+        if matches!(&operand.kind, ExprKind::Array(items) if items.is_empty()) {
+            self.out += &format!("ARRAY[]::{name}");
+            return;
+        }
+        if is_constant && !is_typed {
+            self.expr(operand);
+            self.out += &format!("::{name}");
+            return;
+        }
+        self.converted(operand, &name, Printer::expr);
+    }
+
+    fn case(
+        &mut self,
+        operand: Option<&Expr>,
+        whens: &[(Expr, Expr)],
+        otherwise: Option<&Expr>,
+        position: usize,
+    ) {
+        self.line("CASE", 0, 4, 0);
+        if let Some(operand) = operand {
+            self.push(" ");
+            self.expr(operand);
+        }
+        let space = if self.is_one_line { " " } else { "" };
+        for (condition, result) in whens {
+            self.push(space);
+            self.line("WHEN ", 0, 0, 0);
+            self.expr(condition);
+            self.push(" THEN ");
+            self.expr(result);
+        }
+        self.push(space);
+        self.line("ELSE ", 0, 0, 0);
+        match (otherwise, self.notes.cases.get(&position)) {
+            (Some(otherwise), _) => self.expr(otherwise),
+            (None, Some(ty)) => self.out += &format!("NULL::{}", self.type_name(*ty)),
+            (None, None) => self.push("NULL"),
+        }
+        self.push(space);
+        self.line("END", -4, 0, 0);
+    }
+
+    fn literal(&mut self, literal: &Literal, position: usize) {
+        if let Some((value, ty)) = self.notes.constants.get(&position) {
+            let text = self.constant(value, *ty);
+            return self.push(&text);
+        }
+        let text = match literal {
+            Literal::Null => "NULL".to_owned(),
+            Literal::Bool(value) => value.to_string(),
+            Literal::String(text) => self.quoted(text),
+            Literal::Bits(text) if self.is_stored() => format!("{}'{}'", &text[..1], &text[1..]),
+            Literal::Bits(text) => format!("'{}'::\"bit\"", binary(text)),
+            Literal::Integer(digits) | Literal::Numeric(digits) => {
+                let ty = match (literal, digits.parse::<i64>().map(i32::try_from)) {
+                    (Literal::Integer(_), Ok(Ok(_))) if !digits.starts_with('-') => None,
+                    (Literal::Integer(_), Ok(Ok(_))) => Some("integer"),
+                    (Literal::Integer(_), Ok(Err(_))) => Some("bigint"),
+                    _ if digits.starts_with('-') || !digits.contains('.') => Some("numeric"),
+                    _ => None,
+                };
+                ty.map_or_else(|| digits.clone(), |ty| format!("'{digits}'::{ty}"))
+            }
+        };
+        self.push(&text);
+    }
+
+    fn quoted(&self, text: &str) -> String {
+        if self.is_stored() { quote_literal(text) } else { format!("'{}'", text.replace('\'', "''")) }
+    }
+
+    fn constant(&self, value: &Datum, ty: Type) -> String {
+        let Some(text) = text_of(value, ty, self.context) else {
+            let is_typed = !self.is_stored() || ty.kind != TypeKind::Unknown;
+            return if is_typed { format!("NULL::{}", self.type_name(ty)) } else { "NULL".to_owned() };
+        };
+        // Numbers that would be read as of these types.
+        let is_plain = match ty.kind {
+            TypeKind::Int4 => !text.starts_with('-'),
+            TypeKind::Numeric => !text.starts_with('-') && text.contains('.') && ty.modifier < 0,
+            _ => false,
+        };
+        match ty.kind {
+            TypeKind::Bool => matches!(value, Datum::Bool(true)).to_string(),
+            TypeKind::Unknown => self.quoted(&text),
+            _ if is_plain && !self.is_stored() => text.to_string(),
+            _ => format!("{}::{}", self.quoted(&text), self.type_name(ty)),
+        }
+    }
+
+    /// An argument of what SQL has a syntax for: conversions that nobody wrote are not shown there.
+    pub(super) fn bare(&mut self, expr: &Expr) {
+        let needs = self.is_pretty() && !self.plain_kind(expr, true).is_simple_in(Kind::Cast, true);
+        self.push(if needs { "(" } else { "" });
+        self.plain(expr);
+        self.push(if needs { ")" } else { "" });
+    }
+}

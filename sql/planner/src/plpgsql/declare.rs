@@ -1,0 +1,203 @@
+//! DECLARE.
+
+use std::sync::Arc;
+
+use super::parse::Compiler;
+use super::{BoundCursor, Slot, Step};
+use crate::ast::ObjectName;
+use crate::parse::lex;
+use crate::parse::parse_type_name;
+use crate::types::{Type, TypeKind, collation};
+use crate::{Result, SqlError, SqlState};
+
+impl Compiler<'_, '_, '_> {
+    /// Declarations up to BEGIN.
+    pub(super) fn declarations(&mut self) -> Result<()> {
+        while !self.reader.is_word("begin") {
+            if self.reader.eat_word("declare")? {
+                continue;
+            }
+            self.present = (self.reader.line(), "during statement block local variable initialization");
+            self.declaration()?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, slot: Slot, place: usize) -> Result<usize> {
+        let name = slot.name.clone();
+        let names = &self.code.scopes[self.scope].names;
+        if names.iter().any(|(other, _)| *other == name) {
+            let end = place + name.len();
+            return Err(lex::error_at(self.reader.source, place, end, "duplicate declaration"));
+        }
+        let number = self.code.slots.len();
+        self.code.slots.push(slot);
+        self.code.scopes[self.scope].names.push((name, number));
+        Ok(number)
+    }
+
+    fn declaration(&mut self) -> Result<()> {
+        let place = self.reader.token.start;
+        let name = self.reader.name()?;
+        if self.reader.eat_word("alias")? {
+            self.reader.expect_word("for")?;
+            let of = match self.reader.token.kind {
+                lex::Kind::Param => vec![self.reader.text().to_owned()],
+                _ => Vec::new(),
+            };
+            let of = if of.is_empty() { self.reader.path()? } else { self.reader.advance().map(|_| of)? };
+            let Some((slot, _)) = self.find(&of) else {
+                let message = format!("variable \"{}\" does not exist", of.join("."));
+                return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(place));
+            };
+            self.code.scopes[self.scope].names.push((name.as_str().into(), slot));
+            return self.reader.expect(";");
+        }
+        let no_scroll = self.reader.is_word("no");
+        if no_scroll {
+            self.reader.advance()?;
+        }
+        let scrolls = self.reader.eat_word("scroll")?;
+        if self.reader.is_word("cursor") {
+            return self.cursor(&name, place, scrolls.then_some(!no_scroll));
+        }
+        let is_constant = self.reader.eat_word("constant")?;
+        let mut slot = self.declared_type(&name)?;
+        slot.is_constant = is_constant;
+        if self.reader.eat_word("collate")? {
+            let name = self.reader.path()?.pop().unwrap_or_default();
+            if collation::named(&name).is_none() {
+                return Err(SqlError::unsupported(format!("collation \"{name}\"")).at(place));
+            }
+        }
+        if self.reader.eat_word("not")? {
+            self.reader.expect_word("null")?;
+            slot.not_null = true;
+        }
+        let (not_null, ty) = (slot.not_null, (slot.ty, slot.domain));
+        let is_row = slot.is_record || slot.fields.is_some();
+        let value = if self.reader.is(";") {
+            None
+        } else {
+            if !self.reader.eat_word("default")? && !self.reader.eat(":=")? {
+                self.reader.expect("=")?;
+            }
+            let text = self.reader.until(&[";"], "expression")?;
+            self.check_expression(text)?;
+            let value = self.fragment(text, None);
+            self.code.fragments[value].to = (!is_row).then_some(ty);
+            Some(value)
+        };
+        if value.is_none() && not_null {
+            let message =
+                format!("variable \"{name}\" must have a default value, since it's declared NOT NULL");
+            return Err(SqlError::new(SqlState::NULL_NOT_ALLOWED, message).at(place));
+        }
+        // The expression sees what its name stood for before.
+        let slot = self.add(slot, place)?;
+        self.push(Step::Initialize(slot, value));
+        self.reader.expect(";")
+    }
+
+    /// `name CURSOR (parameters) FOR query`
+    fn cursor(&mut self, name: &str, place: usize, scroll: Option<bool>) -> Result<()> {
+        self.reader.advance()?;
+        let outer = self.scope;
+        self.open_scope(None);
+        let mut params = Vec::new();
+        if self.reader.eat("(")? {
+            loop {
+                let at = self.reader.token.start;
+                let param = self.reader.name()?;
+                let slot = self.declared_type(&param)?;
+                params.push(self.add(slot, at)?);
+                if !self.reader.eat(",")? {
+                    break;
+                }
+            }
+            self.reader.expect(")")?;
+        }
+        if !self.reader.eat_word("for")? {
+            self.reader.expect_word("is")?;
+        }
+        let text = self.reader.until(&[";"], "expression")?;
+        crate::parse::parse_one(text).map_err(|error| self.moved(error, text))?;
+        let query = self.code.fragment(text, true, None, self.scope);
+        self.scope = outer;
+        let slot = self.add(Slot::new(name, TypeKind::Refcursor), place)?;
+        self.code.cursors.push((slot, BoundCursor { query, scroll, params }));
+        self.push(Step::Initialize(slot, None));
+        self.reader.expect(";")
+    }
+
+    /// A variable by the type that follows.
+    fn declared_type(&mut self, name: &str) -> Result<Slot> {
+        let place = self.reader.token.start;
+        let ends = ["not", "default", ":=", "=", ";", ",", ")", "collate"];
+        let text = self.reader.until(&ends, "data type declaration")?;
+        if text.eq_ignore_ascii_case("record") {
+            return Ok(Slot::record(name));
+        }
+        let (path, of) = match text.rsplit_once('%') {
+            Some((path, of)) => (path.trim(), Some(of.trim().to_ascii_lowercase())),
+            None => (text, None),
+        };
+        let Some(of) = of else {
+            let named = parse_type_name(text).map_err(|error| self.moved(error, text))?;
+            let found = self.around.binder.declared_type(&named).map_err(|error| self.moved(error, text))?;
+            return Ok(Slot { domain: found.domain, fields: found.fields, ..Slot::new(name, found.ty) });
+        };
+        let mut reader = super::reader::Reader::new(path)?;
+        let parts = reader.path()?;
+        if of == "type" {
+            if let Some((slot, used)) = self.find(&parts) {
+                let like = &self.code.slots[slot];
+                match parts.get(used) {
+                    None => {
+                        return Ok(Slot {
+                            is_constant: false,
+                            not_null: false,
+                            name: name.into(),
+                            ..like.clone()
+                        });
+                    }
+                    Some(field) => {
+                        let fields = like.fields.as_deref().unwrap_or_default();
+                        if let Some(field) = fields.iter().find(|other| other.name == *field) {
+                            return Ok(Slot::new(name, field.ty));
+                        }
+                    }
+                }
+            }
+            let (column, table) = parts.split_last().expect("a path has a part");
+            if let Some(table) = object(table, place) {
+                let (ty, domain) = self.around.binder.column_type(&table, column)?;
+                return Ok(Slot { domain, ..Slot::new(name, ty) });
+            }
+            let message = format!("variable \"{}\" does not exist", parts.join("."));
+            return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(place));
+        }
+        if of != "rowtype" {
+            return Err(self.reader.unexpected());
+        }
+        let table = object(&parts, place).ok_or_else(|| self.reader.unexpected())?;
+        let (ty, fields) = self.around.binder.row_type(&table)?;
+        Ok(Slot { fields: Some(fields), ..Slot::new(name, ty) })
+    }
+}
+
+/// The parts of a name as one of a table.
+fn object(parts: &[String], position: usize) -> Option<ObjectName> {
+    let (name, before) = parts.split_last()?;
+    Some(ObjectName { schema: before.last().cloned(), name: name.clone(), position, only: false })
+}
+
+/// What a type's name in a declaration stands for.
+pub struct Declared {
+    /// Type.
+    pub ty: Type,
+    /// Domain above it.
+    pub domain: Option<crate::types::Oid>,
+    /// Its fields, where it is composite.
+    pub fields: Option<Arc<[crate::types::Field]>>,
+}

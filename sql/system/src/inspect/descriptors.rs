@@ -1,0 +1,137 @@
+//! `cairn_internal.descriptors`: what tables, sequences and types are, and were.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::engine::SharedEngine;
+use cairn_kv::mvcc::{self, Version};
+use cairn_kv::{Timestamp, encoding};
+use cairn_raft::log_reader::{self, ReplicaInfo};
+
+use super::objects::{Objects, storage};
+use super::ranges::complete_until;
+use super::{ROWS, number, text, time};
+use crate::Result;
+use crate::catalog::key_text::part_of_key;
+use crate::catalog::system::Row;
+use crate::catalog::system::inspect::{Inspected, StoreRows, Wanted};
+use crate::catalog::{IndexDesc, TableDesc, TypeForm, codec};
+use crate::expr::readable::readable;
+use crate::func::quote_literal;
+use crate::storage::{ids, key};
+use crate::types::{Datum, Oid, TextContext, format_type};
+
+table! {
+    "descriptors" 13909 { "object_id" Oid, "name" Text, "kind" Text, "version" Int8, "valid_from" TimestampTz, "valid_until" TimestampTz, "dropped" Bool, "complete_until" TimestampTz, "definition" Text }
+}
+
+struct Descriptors {
+    engine: SharedEngine,
+    objects: Objects,
+    /// The first and the end key of each range, and until when it is complete.
+    ranges: Vec<(Bytes, Bytes, Timestamp)>,
+    /// Where to go on; none: at the end.
+    start: Option<Bytes>,
+}
+
+fn open(inspected: &Inspected, _: &Wanted) -> Result<Box<dyn StoreRows>> {
+    let start = Some(Bytes::copy_from_slice(&key::index_prefix(ids::DESCRIPTORS)));
+    let objects = Objects::read(&*inspected.engine)?;
+    let replicas = log_reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage)?;
+    let range = |replica: ReplicaInfo| {
+        let complete = complete_until(inspected, &replica);
+        (replica.descriptor.start, replica.descriptor.end, complete)
+    };
+    let ranges = replicas.into_values().map(range).collect();
+    Ok(Box::new(Descriptors { engine: Arc::clone(&inspected.engine), objects, ranges, start }))
+}
+
+impl StoreRows for Descriptors {
+    fn more(&mut self, rows: &mut Vec<Row>) -> Result<bool> {
+        let Some(start) = self.start.take() else { return Ok(false) };
+        let (end, mut outcome) = (key::index_end(ids::DESCRIPTORS), Ok(()));
+        let rest = mvcc::versions(&*self.engine, &start, &end, &mut |version| {
+            match row(&version, &self.objects, &self.ranges) {
+                Ok(row) => rows.push(row),
+                Err(error) => outcome = Err(error),
+            }
+            rows.len() < ROWS && outcome.is_ok()
+        });
+        self.start = rest.map_err(storage)?;
+        outcome.map(|()| self.start.is_some())
+    }
+}
+
+fn row(version: &Version, objects: &Objects, ranges: &[(Bytes, Bytes, Timestamp)]) -> Result<Row> {
+    let table = version.value.as_deref().map(codec::decode).transpose()?;
+    // One without a name stands for what was there from the beginning.
+    let table = table.filter(|table| !table.name.is_empty());
+    let id = encoding::take_i64(&mut &version.key[key::PREFIX_LEN..]).map_err(storage)?.unwrap_or_default();
+    let kind = table.as_ref().map(|table| table.kind.word());
+    Ok(vec![
+        Datum::Oid(id as u32),
+        text(table.as_ref().map(|table| objects.name_of(table)).as_deref()),
+        text(kind),
+        table.as_ref().map_or(Datum::Null, |table| number(table.version)),
+        time(version.ts),
+        time(version.superseded_at.unwrap_or(Timestamp::ZERO)),
+        Datum::Bool(table.is_none()),
+        // What it may lack is of the present.
+        table
+            .as_ref()
+            .filter(|_| version.superseded_at.is_none())
+            .map_or(Datum::Null, |table| complete(table, ranges)),
+        text(table.as_ref().map(|table| definition(table, objects.context())).as_deref()),
+    ])
+}
+
+/// Until when the store has all rows and index entries of a table; NULL: it has none of them.
+fn complete(table: &TableDesc, ranges: &[(Bytes, Bytes, Timestamp)]) -> Datum {
+    let has = |id: Oid, (start, end, _): &&(Bytes, Bytes, Timestamp)| {
+        start[..] < key::index_end(id)[..] && (end.is_empty() || end[..] > key::index_prefix(id)[..])
+    };
+    let of_index = |index: &IndexDesc| {
+        let id = index.id;
+        ranges.iter().filter(move |range| has(id, range)).map(|(.., at)| *at)
+    };
+    time(table.indexes.iter().flat_map(of_index).min().unwrap_or_default())
+}
+
+/// Columns and indexes, or what a type consists of, in SQL's words.
+fn definition(table: &TableDesc, context: &TextContext) -> String {
+    let mut parts: Vec<String> = Vec::new();
+    match table.definition.as_ref().map(|definition| &definition.form) {
+        Some(TypeForm::Enum(labels)) => parts.extend(labels.iter().map(|label| quote_literal(&label.name))),
+        Some(TypeForm::Composite(fields)) => {
+            parts
+                .extend(fields.iter().map(|field| format!("{} {}", field.name, context.type_name(field.ty))));
+        }
+        Some(TypeForm::Domain(domain)) => {
+            parts.push(context.type_name(domain.base));
+            parts.extend(
+                domain.checks.iter().map(|check| format!("CHECK {}", readable(&check.condition, context))),
+            );
+        }
+        Some(TypeForm::Range { of: kind, .. } | TypeForm::Multirange(kind)) => {
+            parts.push(format_type((*kind).into()));
+        }
+        None => {}
+    }
+    for column in table.columns.iter().filter(|column| !column.hidden) {
+        let default =
+            column.default.as_ref().map(|default| format!(" DEFAULT {}", readable(default, context)));
+        let default = default.unwrap_or_default();
+        let not_null = if column.not_null { " NOT NULL" } else { "" };
+        parts.push(format!("{} {}{default}{not_null}", column.name, context.type_name(column.ty)));
+    }
+    for index in table.indexes.iter().filter(|index| !index.name.is_empty()) {
+        let columns: Vec<String> = index.columns.iter().map(|part| part_of_key(table, part, false)).collect();
+        let kind = match index {
+            _ if index.primary_key => "PRIMARY KEY",
+            _ if index.unique => "UNIQUE",
+            _ => "INDEX",
+        };
+        parts.push(format!("{kind} {} ({})", index.name, columns.join(", ")));
+    }
+    parts.join(", ")
+}

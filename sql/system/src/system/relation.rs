@@ -1,0 +1,230 @@
+//! Relations as clients see them: tables, sequences, indexes and the system views alike.
+
+use std::sync::Arc;
+
+use super::cell::{PG_CATALOG, visible};
+use super::{CatalogSource, SystemView, all_views};
+use crate::catalog::{
+    ColumnStorage, Identity, IndexColumn, IndexMethod, Inherited, RelationKind, TableDesc, oids,
+};
+use crate::types::{Field, Oid, Type, TypeKind};
+
+/// A relation.
+#[derive(Clone, Debug)]
+pub enum Relation {
+    /// A table.
+    Table(Arc<TableDesc>),
+    /// A sequence.
+    Sequence(Arc<TableDesc>),
+    /// An index, by its position in the table.
+    Index(Arc<TableDesc>, usize),
+    /// A system view.
+    View(&'static SystemView),
+    /// A composite type.
+    Composite(Arc<TableDesc>),
+    /// A user's view.
+    UserView(Arc<TableDesc>),
+}
+
+/// A column of a relation.
+pub(super) struct RelationColumn {
+    pub name: String,
+    /// Stored attribute number, which privileges and dependencies refer to.
+    pub number: i16,
+    /// Attribute number that clients see.
+    pub ordinal: i16,
+    pub ty: Type,
+    pub domain: Option<Oid>,
+    pub not_null: bool,
+    pub has_default: bool,
+    pub default: Option<String>,
+    pub is_generated: bool,
+    pub identity: Option<Identity>,
+    pub storage: ColumnStorage,
+    pub inherited: Inherited,
+}
+
+impl Relation {
+    /// Its OID.
+    pub fn oid(&self) -> Oid {
+        match self {
+            Relation::Table(t) | Relation::Sequence(t) | Relation::Composite(t) | Relation::UserView(t) => {
+                t.id
+            }
+            Relation::Index(t, i) => t.indexes[*i].id,
+            Relation::View(v) => v.oid,
+        }
+    }
+
+    /// Its name.
+    pub fn name(&self) -> &str {
+        match self {
+            Relation::Table(t) | Relation::Sequence(t) | Relation::Composite(t) | Relation::UserView(t) => {
+                &t.name
+            }
+            Relation::Index(t, i) => &t.indexes[*i].name,
+            Relation::View(v) => v.name,
+        }
+    }
+
+    /// OID of the role that owns it.
+    pub fn owner(&self) -> Oid {
+        match self {
+            Relation::Table(t)
+            | Relation::Sequence(t)
+            | Relation::Index(t, _)
+            | Relation::Composite(t)
+            | Relation::UserView(t) => t.owner,
+            Relation::View(_) => oids::POSTGRES_ROLE,
+        }
+    }
+
+    /// OID of its schema.
+    pub fn schema(&self) -> Oid {
+        match self {
+            Relation::Table(t)
+            | Relation::Sequence(t)
+            | Relation::Index(t, _)
+            | Relation::Composite(t)
+            | Relation::UserView(t) => t.schema,
+            Relation::View(v) if v.schema == PG_CATALOG => oids::PG_CATALOG,
+            Relation::View(_) => oids::INFORMATION_SCHEMA,
+        }
+    }
+
+    /// Returns the number of columns that clients see, including dropped ones.
+    pub(super) fn attribute_count(&self) -> i16 {
+        match self {
+            Relation::Table(table) => table.client_attnum(table.next_attnum - 1),
+            _ => self.columns().len() as i16,
+        }
+    }
+
+    /// Its columns, without hidden ones.
+    pub(super) fn columns(&self) -> Vec<RelationColumn> {
+        let plain = |name: &str, number: usize, ty: Type| RelationColumn {
+            name: name.to_owned(),
+            number: number as i16,
+            ordinal: number as i16,
+            ty,
+            domain: None,
+            not_null: false,
+            has_default: false,
+            default: None,
+            is_generated: false,
+            identity: None,
+            storage: ColumnStorage::default(),
+            inherited: Inherited::default(),
+        };
+        match self {
+            Relation::Table(t) | Relation::UserView(t) => t
+                .columns
+                .iter()
+                .filter(|c| !c.hidden)
+                .map(|c| (c, c.shown_default().map(str::to_owned)))
+                .map(|(c, default)| RelationColumn {
+                    name: c.name.clone(),
+                    number: c.attnum,
+                    ordinal: t.client_attnum(c.attnum),
+                    ty: c.ty,
+                    domain: c.domain,
+                    not_null: c.not_null,
+                    has_default: default.is_some(),
+                    default,
+                    is_generated: c.generated.is_some(),
+                    identity: c.identity,
+                    storage: c.storage.clone(),
+                    inherited: c.inherited,
+                })
+                .collect(),
+            Relation::Sequence(_) => {
+                [("last_value", TypeKind::Int8), ("log_cnt", TypeKind::Int8), ("is_called", TypeKind::Bool)]
+                    .iter()
+                    .zip(1..)
+                    .map(|((name, kind), number)| RelationColumn {
+                        not_null: true,
+                        ..plain(name, number, (*kind).into())
+                    })
+                    .collect()
+            }
+            Relation::Index(t, i) => {
+                let index = &t.indexes[*i];
+                // A hash is kept instead of the value.
+                let is_hash = index.method == IndexMethod::Hash;
+                let ty = |part: &IndexColumn| if is_hash { TypeKind::Int4.into() } else { part.ty(t) };
+                let types = index.columns.iter().map(ty);
+                let types = types.chain(index.included.iter().map(|at| t.columns[*at].ty));
+                let names = index.column_names(t).into_iter();
+                names.zip(types).zip(1..).map(|((name, ty), number)| plain(&name, number, ty)).collect()
+            }
+            Relation::Composite(t) => {
+                let fields = t.fields().unwrap_or_default().iter().zip(1..);
+                let column = |(field, number): (&Field, usize)| RelationColumn {
+                    domain: field.domain,
+                    ..plain(&field.name, number, field.ty)
+                };
+                fields.map(column).collect()
+            }
+            Relation::View(v) => v
+                .columns
+                .iter()
+                .zip(1..)
+                .map(|((name, kind), number)| plain(name, number, (*kind).into()))
+                .collect(),
+        }
+    }
+}
+
+fn of_table(table: &Arc<TableDesc>) -> Vec<Relation> {
+    let mut all = vec![match table.kind {
+        RelationKind::Sequence => Relation::Sequence(table.clone()),
+        RelationKind::View => Relation::UserView(table.clone()),
+        _ => Relation::Table(table.clone()),
+    }];
+    let shown = (0..table.indexes.len()).filter(|i| visible(table, &table.indexes[*i]));
+    all.extend(shown.map(|i| Relation::Index(table.clone(), i)));
+    all
+}
+
+/// All relations.
+pub(super) fn relations(source: &dyn CatalogSource) -> Vec<Relation> {
+    let tables = source.relations();
+    let composites = source.types().into_iter().filter(|ty| ty.fields().is_some()).map(Relation::Composite);
+    all_views().map(Relation::View).chain(tables.iter().flat_map(of_table)).chain(composites).collect()
+}
+
+/// A relation by OID.
+pub fn find_relation(source: &dyn CatalogSource, oid: Oid) -> Option<Relation> {
+    if let Some(view) = all_views().find(|v| v.oid == oid) {
+        return Some(Relation::View(view));
+    }
+    if let Some(table) = source.relation(oid) {
+        return of_table(&table).into_iter().next();
+    }
+    relations(source).into_iter().find(|r| r.oid() == oid)
+}
+
+/// A relation by name, in a schema or along the search path (`pg_catalog` first, unless the path
+/// says otherwise).
+pub(super) fn find_by_name(source: &dyn CatalogSource, schema: Option<&str>, name: &str) -> Option<Relation> {
+    let path = match schema {
+        Some(schema) => vec![schema.to_owned()],
+        None => effective_path(source),
+    };
+    let named: Vec<Relation> = relations(source).into_iter().filter(|r| r.name() == name).collect();
+    path.iter()
+        .find_map(|schema| named.iter().find(|r| super::schema_name(source, r.schema()) == *schema).cloned())
+}
+
+fn effective_path(source: &dyn CatalogSource) -> Vec<String> {
+    let mut path = source.search_path();
+    if !path.iter().any(|s| s == PG_CATALOG) {
+        path.insert(0, PG_CATALOG.to_owned());
+    }
+    path
+}
+
+/// Whether a relation's bare name finds it.
+pub fn is_visible(source: &dyn CatalogSource, relation: &Relation) -> bool {
+    find_by_name(source, None, relation.name()).is_some_and(|found| found.oid() == relation.oid())
+}

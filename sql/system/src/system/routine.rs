@@ -1,0 +1,236 @@
+//! The definitions of users' routines and triggers as SQL: `pg_get_functiondef` and its like.
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use super::definition::{condition_of_trigger, expression};
+use super::{CatalogSource, schema_name};
+use crate::ast::{ArgMode, TriggerTiming};
+use crate::catalog::routine::ArgDesc;
+use crate::catalog::{RoutineDesc, TableDesc, TriggerDesc};
+use crate::func::{UPDATE_TRIGGER, Volatility, quote_literal};
+use crate::types::keyword::quote_identifier;
+use crate::types::{Oid, TextContext, Type};
+use crate::{Result, SqlError, SqlState};
+
+/// A user's routine by OID.
+fn find(source: &dyn CatalogSource, oid: Oid) -> Option<Arc<TableDesc>> {
+    source.routines().into_iter().find(|desc| desc.id == oid)
+}
+
+fn shown_type(ty: Type, domain: Option<Oid>, context: &TextContext) -> String {
+    domain.and_then(|oid| context.domain_name(oid)).unwrap_or_else(|| context.type_name(ty))
+}
+
+fn argument(arg: &ArgDesc, is_procedure: bool, context: &TextContext) -> String {
+    let mode = match arg.mode {
+        ArgMode::In if is_procedure => "IN ",
+        ArgMode::In | ArgMode::Table => "",
+        ArgMode::Out => "OUT ",
+        ArgMode::InOut => "INOUT ",
+        ArgMode::Variadic => "VARIADIC ",
+    };
+    let name = if arg.name.is_empty() { String::new() } else { quote_identifier(&arg.name) + " " };
+    format!("{mode}{name}{}", shown_type(arg.ty, arg.domain, context))
+}
+
+/// The arguments as CREATE has them; without defaults where they are to tell the routine from others.
+pub fn arguments(source: &dyn CatalogSource, oid: Oid, defaults: bool) -> Option<String> {
+    let (desc, context) = (find(source, oid)?, source.text());
+    let routine = desc.routine.as_ref()?;
+    let args = routine.args.iter().filter(|arg| arg.mode != ArgMode::Table);
+    let shown = args.map(|arg| {
+        let text = argument(arg, routine.is_procedure, &context);
+        match arg.default.as_ref().filter(|_| defaults) {
+            Some(default) => format!("{text} DEFAULT {}", expression(source, default, &[], false).text),
+            None => text,
+        }
+    });
+    let shown: Vec<String> = shown.collect();
+    let Some(direct) = routine.aggregate.as_ref().and_then(|aggregate| aggregate.direct) else {
+        return Some(shown.join(", "));
+    };
+    let (before, sorted) = shown.split_at(direct);
+    let space = if direct == 0 { "" } else { " " };
+    Some(format!("{}{space}ORDER BY {}", before.join(", "), sorted.join(", ")))
+}
+
+/// The default of an argument, which are counted from 1.
+pub fn default(source: &dyn CatalogSource, oid: Oid, number: i32) -> Option<String> {
+    let desc = find(source, oid)?;
+    let place = usize::try_from(number).ok()?.checked_sub(1)?;
+    let default = desc.routine.as_ref()?.args.get(place)?.default.as_ref()?;
+    Some(expression(source, default, &[], false).text)
+}
+
+/// What stands behind RETURNS; procedures have nothing there.
+pub fn result(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
+    let (desc, context) = (find(source, oid)?, source.text());
+    let routine = desc.routine.as_ref().filter(|routine| !routine.is_procedure)?;
+    let columns = routine.args.iter().filter(|arg| arg.mode == ArgMode::Table);
+    let columns: Vec<String> = columns.map(|arg| argument(arg, false, &context)).collect();
+    if !columns.is_empty() {
+        return Some(format!("TABLE({})", columns.join(", ")));
+    }
+    let set = if routine.result.is_set { "SETOF " } else { "" };
+    Some(format!("{set}{}", shown_type(routine.result.ty, routine.result.domain, &context)))
+}
+
+/// What is not as it would be if nothing was said.
+fn options(routine: &RoutineDesc) -> String {
+    let mut out = String::new();
+    out.push_str(match routine.volatility {
+        Volatility::Immutable => " IMMUTABLE",
+        Volatility::Stable => " STABLE",
+        Volatility::Volatile => "",
+    });
+    out.push_str(match routine.parallel {
+        b's' => " PARALLEL SAFE",
+        b'r' => " PARALLEL RESTRICTED",
+        _ => "",
+    });
+    for (is_set, word) in [
+        (routine.strict, " STRICT"),
+        (routine.is_definer, " SECURITY DEFINER"),
+        (routine.leakproof, " LEAKPROOF"),
+    ] {
+        if is_set {
+            out.push_str(word);
+        }
+    }
+    if routine.cost != 100.0 {
+        write!(out, " COST {}", routine.cost).expect("strings take all");
+    }
+    if routine.rows > 0.0 && routine.rows != 1000.0 {
+        write!(out, " ROWS {}", routine.rows).expect("strings take all");
+    }
+    out
+}
+
+/// `pg_get_functiondef`
+pub fn definition(source: &dyn CatalogSource, oid: Oid) -> Result<Option<String>> {
+    let Some(desc) = find(source, oid) else { return Ok(None) };
+    if desc.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some()) {
+        let message = format!("\"{}\" is an aggregate function", desc.name);
+        return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
+    }
+    Ok(written(source, &desc))
+}
+
+/// `pg_get_function_sqlbody`: a body with RETURN or BEGIN ATOMIC, with current object names.
+pub fn sql_body(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
+    let desc = find(source, oid)?;
+    let stored = desc.routine.as_ref()?.sql_body.as_ref()?;
+    let shown = super::definition::bound(source, &source.text(), |binder| binder.shown_body(&desc));
+    shown.flatten().or_else(|| Some(stored.clone()))
+}
+
+fn written(source: &dyn CatalogSource, desc: &TableDesc) -> Option<String> {
+    let (routine, oid) = (desc.routine.as_ref()?, desc.id);
+    let word = if routine.is_procedure { "procedure" } else { "function" };
+    let schema = quote_identifier(&schema_name(source, desc.schema));
+    let mut out = format!(
+        "CREATE OR REPLACE {} {schema}.{}({})\n",
+        word.to_uppercase(),
+        quote_identifier(&desc.name),
+        arguments(source, oid, true)?
+    );
+    if let Some(result) = result(source, oid) {
+        writeln!(out, " RETURNS {result}").expect("strings take all");
+    }
+    writeln!(out, " LANGUAGE {}", routine.language.name()).expect("strings take all");
+    let options = options(routine);
+    if !options.is_empty() {
+        writeln!(out, "{options}").expect("strings take all");
+    }
+    for (name, value) in &routine.settings {
+        let values: Vec<String> = match name.as_str() {
+            "search_path" => {
+                value.split(',').map(|one| quote_literal(one.trim().trim_matches('"'))).collect()
+            }
+            _ => vec![quote_literal(value)],
+        };
+        writeln!(out, " SET {} TO {}", quote_identifier(name), values.join(", ")).expect("strings take all");
+    }
+    match &sql_body(source, oid) {
+        Some(body) => out.push_str(body),
+        None => {
+            let mut tag = format!("${word}");
+            while routine.source.contains(&tag) {
+                tag.push('x');
+            }
+            write!(out, "AS {tag}${}{tag}$", routine.source).expect("strings take all");
+        }
+    }
+    out.push('\n');
+    Some(out)
+}
+
+/// `EXECUTE FUNCTION f('a')`
+pub fn call_of_trigger(source: &dyn CatalogSource, trigger: &TriggerDesc) -> String {
+    let names = source.text().names;
+    let name = names
+        .and_then(|names| names.routine(trigger.function))
+        .map_or_else(|| UPDATE_TRIGGER.0.into(), |(name, _)| name);
+    let arguments: Vec<String> = trigger.arguments.iter().map(|arg| quote_literal(arg)).collect();
+    format!("EXECUTE FUNCTION {name}({})", arguments.join(", "))
+}
+
+/// `pg_get_triggerdef`; `pretty`: the table's name as short as the search path lets it be.
+pub fn trigger(source: &dyn CatalogSource, oid: Oid, pretty: bool) -> Option<String> {
+    let tables = source.relations();
+    let found = tables.iter().find_map(|t| Some((t, t.triggers.iter().find(|trigger| trigger.id == oid)?)));
+    let (table, trigger) = found?;
+    let relation = |oid: Oid| {
+        let found = source.relation(oid)?;
+        let schema = quote_identifier(&schema_name(source, found.schema));
+        match pretty {
+            true => super::definition::relation_name(source, oid),
+            false => Some(format!("{schema}.{}", quote_identifier(&found.name))),
+        }
+    };
+    let timing = match trigger.timing {
+        TriggerTiming::Before => "BEFORE",
+        TriggerTiming::After => "AFTER",
+        TriggerTiming::InsteadOf => "INSTEAD OF",
+    };
+    let columns = trigger.columns.iter().filter_map(|attnum| table.position_of(*attnum));
+    let columns: Vec<String> = columns.map(|at| quote_identifier(&table.columns[at].name)).collect();
+    let update =
+        if columns.is_empty() { "UPDATE".to_owned() } else { format!("UPDATE OF {}", columns.join(", ")) };
+    let events = [
+        (trigger.on_insert, "INSERT"),
+        (trigger.on_delete, "DELETE"),
+        (trigger.on_update, update.as_str()),
+        (trigger.on_truncate, "TRUNCATE"),
+    ];
+    let events: Vec<&str> = events.into_iter().filter(|(is_on, _)| *is_on).map(|(_, event)| event).collect();
+    let mut out = format!(
+        "CREATE {}TRIGGER {} {timing} {} ON {} ",
+        if trigger.is_constraint { "CONSTRAINT " } else { "" },
+        quote_identifier(&trigger.name),
+        events.join(" OR "),
+        relation(table.id)?
+    );
+    if trigger.is_constraint {
+        if let Some(referenced) = trigger.referenced.and_then(relation) {
+            write!(out, "FROM {referenced} ").expect("strings take all");
+        }
+        out += if trigger.deferrable { "DEFERRABLE " } else { "NOT DEFERRABLE " };
+        out += if trigger.deferred { "INITIALLY DEFERRED " } else { "INITIALLY IMMEDIATE " };
+    }
+    if trigger.old_table.is_some() || trigger.new_table.is_some() {
+        out += "REFERENCING ";
+        for (word, name) in [("OLD", &trigger.old_table), ("NEW", &trigger.new_table)] {
+            if let Some(name) = name {
+                write!(out, "{word} TABLE AS {} ", quote_identifier(name)).expect("strings take all");
+            }
+        }
+    }
+    out += if trigger.for_each_row { "FOR EACH ROW " } else { "FOR EACH STATEMENT " };
+    if let Some(condition) = &trigger.condition {
+        let condition = condition_of_trigger(source, table, condition, pretty);
+        write!(out, "WHEN ({condition}) ").expect("strings take all");
+    }
+    Some(out + &call_of_trigger(source, trigger))
+}
