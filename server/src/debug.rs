@@ -40,6 +40,7 @@ pub fn log(store: &Path, out: &mut dyn Write) -> Result<()> {
 /// Prints keys and values of all families or one: what the node would have if it were started, its log applied. `raw`: as
 /// bytes, of what is in the engine's files.
 pub fn keys(store: &Path, family: Option<&str>, limit: usize, raw: bool, out: &mut dyn Write) -> Result<()> {
+    cairn_sql::system::install();
     let families: Vec<Cf> = match family {
         None => Cf::ALL.to_vec(),
         Some(name) => match Cf::ALL.into_iter().find(|cf| cf.name() == name) {
@@ -100,6 +101,7 @@ fn each(
 
 /// Checks everything and prints what is wrong; returns how many things are.
 pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
+    cairn_sql::system::install();
     let directory = StoreDirectory::open_stopped(store)?;
     let mut problems = 0;
     let mut report = |out: &mut dyn Write, what: &str| {

@@ -37,6 +37,7 @@ pub fn sql_text(input: &[u8]) {
 
 /// Reads the input as text and as binary form of every built-in type, and prints what is accepted.
 pub fn type_input(input: &[u8]) {
+    cairn_sql::system::install();
     let context = TextContext::default();
     let text = types::binary::utf8(input).ok();
     for info in TYPES {

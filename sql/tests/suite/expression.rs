@@ -47,6 +47,7 @@ fn shown(value: &Datum, ty: Type) -> String {
 
 #[test]
 fn integer_overflow_and_division_are_errors() {
+    cairn_sql::system::install();
     let max = constant(Datum::Int4(i32::MAX), TypeKind::Int4);
     let one = constant(Datum::Int4(1), TypeKind::Int4);
     let zero = constant(Datum::Int4(0), TypeKind::Int4);
@@ -56,6 +57,7 @@ fn integer_overflow_and_division_are_errors() {
 
 #[test]
 fn case_does_not_evaluate_what_it_does_not_take() {
+    cairn_sql::system::install();
     // CASE WHEN x <> 0 THEN 10 / x ELSE -1 END
     let x = || column(0, TypeKind::Int4);
     let zero = || constant(Datum::Int4(0), TypeKind::Int4);
@@ -78,6 +80,7 @@ fn case_does_not_evaluate_what_it_does_not_take() {
 
 #[test]
 fn three_valued_logic_of_in() {
+    cairn_sql::system::install();
     let equals = func::comparison_operator(Comparison::Eq, TypeKind::Int4).unwrap();
     let list = |items: Vec<Datum>| Scalar::InList {
         left: Box::new(column(0, TypeKind::Int4)),
@@ -92,6 +95,7 @@ fn three_valued_logic_of_in() {
 
 #[test]
 fn deep_expressions_are_refused() {
+    cairn_sql::system::install();
     let mut scalar = column(0, TypeKind::Int4);
     for _ in 0..5_000 {
         scalar = operator("+", scalar, constant(Datum::Int4(1), TypeKind::Int4));
@@ -104,6 +108,7 @@ fn deep_expressions_are_refused() {
 
 #[test]
 fn deepest_expression_evaluates_on_a_small_stack() {
+    cairn_sql::system::install();
     let work = || {
         let mut scalar = column(0, TypeKind::Int8);
         for _ in 0..cairn_sql::expr::program::MAX_DEPTH {

@@ -282,6 +282,7 @@ fn check_binary(value: &Datum, ty: Type, text: &str, context: &EvalContext) -> R
 
 #[test]
 fn expressions_agree_with_postgresql() {
+    cairn_sql::system::install();
     let mut files: Vec<_> = std::fs::read_dir("tests/scripts/expressions")
         .unwrap()
         .map(|entry| entry.unwrap().path())

@@ -54,6 +54,7 @@ fn nested(open: &str, middle: &str, close: &str, depth: usize) -> String {
 /// Also while a statement is planned, which folds constants: that gives up.
 #[test]
 fn a_function_that_takes_long_can_be_stopped() {
+    cairn_sql::system::install();
     for call in [
         "repeat('a', 61) ~ '^(a+)(a+)(a+)(a+)(a+)\\1\\2\\3\\4\\5$'",
         "crypt('secret', '$2a$31$abcdefghijklmnopqrstuu')",
@@ -71,6 +72,7 @@ fn a_function_that_takes_long_can_be_stopped() {
 
 #[test]
 fn deep_nesting_is_an_answer_or_54001() {
+    cairn_sql::system::install();
     let shapes = [
         ("(", "1", ")"),
         ("-", "1", ""),
@@ -111,6 +113,7 @@ fn deep_nesting_is_an_answer_or_54001() {
 
 #[test]
 fn moderate_nesting_is_answered() {
+    cairn_sql::system::install();
     assert_eq!(outcome(nested("(", "1", ")", 100)), None);
     assert_eq!(outcome(nested("abs(", "$1::int", ")", 100)), None);
     assert_eq!(outcome(nested("(SELECT ", "1", ")", 60)), None);
@@ -123,6 +126,7 @@ fn moderate_nesting_is_answered() {
 
 #[test]
 fn long_chains_are_answers_or_54001() {
+    cairn_sql::system::install();
     let n = 100_000;
     let answered = [
         format!("SELECT 1{}", " + 0".repeat(n)),

@@ -28,6 +28,7 @@ fn select(sql: &str, settings: &PlanSettings) -> cairn_sql::Result<Vec<String>> 
 
 #[test]
 fn operators_are_postgresqls() {
+    cairn_sql::system::install();
     let text =
         TextContext { time_zone: timezone::by_name("America/New_York").unwrap(), ..TextContext::default() };
     let settings = PlanSettings { text: Arc::new(text), ..PlanSettings::default() };

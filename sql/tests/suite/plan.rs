@@ -12,6 +12,7 @@ use cairn_sql::plan::{PlanSettings, Planned, plan};
 
 #[test]
 fn scripts() {
+    cairn_sql::system::install();
     let mut failed = Vec::new();
     let mut paths: Vec<_> = std::fs::read_dir("tests/scripts/plan")
         .expect("the scripts are there")

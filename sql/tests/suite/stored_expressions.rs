@@ -84,6 +84,7 @@ const DEFAULTS: &[&str] = &[
 
 #[test]
 fn defaults_are_read_back() {
+    cairn_sql::system::install();
     for line in DEFAULTS {
         let (ty, default) = line.split_once(' ').unwrap();
         let text = stored(ty, default).unwrap_or_else(|e| panic!("{line}: {e}")).expect("it is not NULL");
@@ -139,6 +140,7 @@ fn call(function: &'static Builtin) -> Option<Scalar> {
 
 #[test]
 fn every_function_is_read_back() {
+    cairn_sql::system::install();
     let mut wrong = Vec::new();
     let mut count = 0;
     for function in func::all_functions().map(|(_, function)| function) {
@@ -167,6 +169,7 @@ fn every_function_is_read_back() {
 /// They had `array[1][2]` as `(array[1])[2]`.
 #[test]
 fn brackets_of_older_catalogs_belong_together() {
+    cairn_sql::system::install();
     let read = |expression: &str| {
         let planned = planned(&format!("SELECT {expression}"));
         let Ok(Planned::Query(query)) = planned else { panic!("{expression}: {planned:?}") };
@@ -179,6 +182,7 @@ fn brackets_of_older_catalogs_belong_together() {
 
 #[test]
 fn null_is_no_default() {
+    cairn_sql::system::install();
     assert_eq!(stored("int", "NULL").unwrap(), None);
     let null = Scalar::Const { value: Datum::Null, ty: TypeKind::Int4.into() };
     assert_eq!(deparse(&null, &|_| String::new()), "NULL::integer");

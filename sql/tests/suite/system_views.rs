@@ -215,6 +215,7 @@ fn rows(view: &SystemView) -> Vec<Row> {
 
 #[test]
 fn every_view_yields_rows_that_fit_its_columns() {
+    cairn_sql::system::install();
     let mut oids = std::collections::BTreeSet::new();
     for view in all_views() {
         assert!(oids.insert(view.oid), "{} shares its oid", view.name);
@@ -231,6 +232,7 @@ fn every_view_yields_rows_that_fit_its_columns() {
 
 #[test]
 fn hidden_row_ids_and_their_index_are_not_shown() {
+    cairn_sql::system::install();
     let class = lookup(None, "pg_class").unwrap();
     let names: Vec<String> = rows(class).iter().map(|r| r[1].as_str().unwrap().to_owned()).collect();
     assert!(names.iter().any(|n| n == "accounts_pkey"));
@@ -242,6 +244,7 @@ fn hidden_row_ids_and_their_index_are_not_shown() {
 
 #[test]
 fn definitions_read_as_in_postgresql() {
+    cairn_sql::system::install();
     let oid = |v: u32| (TypeKind::Oid, Datum::Oid(v));
     assert_eq!(
         call("pg_get_indexdef", &[oid(16_386)]),
@@ -263,6 +266,7 @@ fn definitions_read_as_in_postgresql() {
 
 #[test]
 fn regclass_reads_and_writes_names() {
+    cairn_sql::system::install();
     let context = context();
     let regclass = Type::new(TypeKind::Regclass);
     let parsed = parse_text("public.accounts", regclass, &context.text).unwrap();
@@ -277,6 +281,7 @@ fn regclass_reads_and_writes_names() {
 /// sqlx finds out by these names what may be NULL.
 #[test]
 fn the_sides_of_a_join_of_a_table_with_itself_are_told_apart() {
+    cairn_sql::system::install();
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE staff (id int PRIMARY KEY, boss int, name text NOT NULL)").await;
