@@ -281,6 +281,7 @@ fn regclass_reads_and_writes_names() {
 /// sqlx finds out by these names what may be NULL.
 #[test]
 fn the_sides_of_a_join_of_a_table_with_itself_are_told_apart() {
+    cairn_sql::system::install();
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE staff (id int PRIMARY KEY, boss int, name text NOT NULL)").await;
