@@ -145,14 +145,21 @@ def large(args, cairn, root, script):
 
 
 def large_at_postgres(args, root, script, statements):
-    """By the names of the statements, in words."""
+    """Describes PostgreSQL's latencies beside each statement, by the statement's name.
+
+    Under SERIALIZABLE PostgreSQL aborts a few of the concurrent updates with 40001. Cairn retries
+    them on the server, so only PostgreSQL's runs may contain failed transactions.
+    """
     postgres = Postgres(root)
     try:
         postgres.start()
         make_others(postgres)
         postgres.psql(CREATE_LARGE)
-        usual = usual_p99(args, postgres, script, args.runs)
-        found = {name: beside(postgres, script, lambda: postgres.timed(text)) for name, text in statements.items()}
+        usual = usual_p99(args, postgres, script, args.runs, may_fail=True)
+        found = {
+            name: beside(postgres, script, lambda: postgres.timed(text), may_fail=True)
+            for name, text in statements.items()
+        }
     finally:
         postgres.stop()
     shutil.rmtree(postgres.data)
@@ -167,15 +174,15 @@ def until_resolved(cairn):
     return time.monotonic() - begin
 
 
-def beside(peer, script, work):
+def beside(peer, script, work, may_fail=False):
     """What `work` returns, and the p99 of the others meanwhile."""
-    result, times, _ = others_beside(peer, script, work)
+    result, times, _ = others_beside(peer, script, work, may_fail)
     return result, p99_of(times)
 
 
-def usual_p99(args, peer, script, runs):
+def usual_p99(args, peer, script, runs, may_fail=False):
     """The median of several runs: one stall of the disk makes a run's p99 a hundred times what it is else."""
-    return statistics.median(beside(peer, script, lambda: time.sleep(args.seconds))[1] for _ in range(runs))
+    return statistics.median(beside(peer, script, lambda: time.sleep(args.seconds), may_fail)[1] for _ in range(runs))
 
 
 @contextlib.contextmanager
